@@ -2,8 +2,10 @@
 
     python -m benchmarks.private
     python -m benchmarks.private --released 216ec15e    # also `rnd.private` of that commit
+    python -m benchmarks.private --recipes FOLDER       # instead, LoRA steps of the recipes
 
-Each contender trains whole rounds in a process of its own, and they take turns.
+Each contender trains in a process of its own, and they take turns. FOLDER has test.csv of
+Banking77; `benchmarks.labeling` says where it comes from.
 """
 
 import argparse
@@ -24,6 +26,7 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
+from benchmarks import private_recipes
 from fedtrain import contract, rounds
 
 ROOT = Path(__file__).parents[1]
@@ -121,10 +124,14 @@ def ask(process: Any, model: str) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--released", metavar="COMMIT", help="also measure this commit")
+    parser.add_argument("--recipes", type=Path, metavar="FOLDER", help="measure the recipes")
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     args = parser.parse_args()
     if args.serve:
         serve(args.serve)
+        return
+    if args.recipes:
+        private_recipes.compare(args.recipes)
         return
     with contextlib.ExitStack() as stack:
         forms = {"Opacus": ("opacus", ROOT)}

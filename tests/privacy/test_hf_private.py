@@ -2,7 +2,6 @@
 
 import json
 import logging
-import os
 import re
 import subprocess
 import sys
@@ -165,30 +164,6 @@ def test_two_runs_with_one_seed_get_other_dropout_masks(script):
 
     assert torch.equal(measure(1, 0.0), measure(2, 0.0))
     assert (measure(3, 0.5) - measure(4, 0.5)).norm() > 0.01
-
-
-class Skipping(transformers.Trainer):
-    """Fails on long records after their forward pass, and lets fedtrain skip them."""
-
-    skipped = ()
-
-    def compute_loss(self, model, inputs, **named):
-        loss = super().compute_loss(model, inputs, **named)
-        if inputs["input_ids"].shape[1] > 50:
-            loss.backward()
-            os.write(2, b"Tried to allocate")
-            raise torch.OutOfMemoryError
-        return loss
-
-    def skip_record(self, error):
-        self.skipped += (type(error),)
-
-
-def test_a_record_whose_pass_fails_counts_as_zero_if_the_trainer_skips_it(script, capfd):
-    trainer = script.plain(ORDINARY + ODD, Skipping)
-    torch.testing.assert_close(script.measure(trainer, 1), script.measure(script.plain(), 2))
-    assert trainer.skipped == (torch.OutOfMemoryError,)
-    assert "allocate" not in capfd.readouterr().err
 
 
 def test_without_records_a_round_takes_its_steps_if_the_noisy_count_allows_it(script):

@@ -7,14 +7,13 @@ DDP adds up the ranks' gradients before they are clipped. All ranks make equally
 `compute_loss` may gather metrics, as TRL's does.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
 from torch.utils.data import DataLoader, IterableDataset
 from transformers import Trainer, TrainerState
 
-from fedtrain.common.silence import discard_output
 from fedtrain.errors import ContractError
 from fedtrain.hf.lr_schedule import seek
 from fedtrain.hf.private_checks import check_trainer
@@ -22,7 +21,6 @@ from fedtrain.hf.private_log import ScratchLog
 from fedtrain.log import log
 from fedtrain.participant.round import Round
 from fedtrain.privacy.record_gradients import take_gradients
-from fedtrain.privacy.steps import list_trained
 
 Patients = str | Callable[[Any], Iterable[Any]] | None
 """A column of the train_dataset, a function from that dataset to the id of each record, or None if
@@ -56,38 +54,40 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
     first, total = ((rnd.number - 1) * every, args.max_steps) if every else (0, planned)
     _begin_schedule(trainer, first + planned - len(loader), total)
     losses = _LossLog(trainer, rnd, first + planned, progress.get("losses", [0.0, 0.0]))
-    trained = list_trained(trainer.optimizer)  # type: ignore[arg-type]
     model.train()
-    for inputs in loader.iterate_passes():
-        batch = loader.waiting
-        loss = None if inputs is None else _try_pass(trainer, model, inputs, counts=batch.counts)
-        loader.finish_pass(None if loss is None else take_gradients(trained))
-        if batch.counts and loss is not None:
-            losses.add(loss)
-        if batch.last:
+    take_steps = _take_recipe_steps if hasattr(trainer, "add_to_step") else _take_steps
+    for own, ends_step in take_steps(trainer, loader):
+        if own is not None:
+            losses.add(own)
+        if ends_step:
             trainer.state.global_step += 1
             losses.end_step()
             seek(trainer.lr_scheduler, trainer.state.global_step)
-        rnd.step(losses=losses.totals)
+            rnd.step(losses=losses.totals)
+        else:
+            rnd.alive()
     model.zero_grad()
     rnd.submit(samples=len(data), steps=planned, metrics=losses.metrics())
 
 
-def _try_pass(trainer: Trainer, model: Any, inputs: Any, *, counts: bool) -> torch.Tensor | None:
-    """The record's loss, or None if its pass failed and the trainer has a method `skip_record`.
+def _take_steps(trainer: Trainer, loader: Any) -> Iterator[tuple[torch.Tensor | None, bool]]:
+    """After each pass, yield its loss if that counts, and whether the pass has ended a step."""
+    for inputs in loader.iterate_passes():
+        batch = loader.waiting
+        loss = None if inputs is None else _backpropagate(trainer, trainer.model, inputs)
+        loader.finish_pass(None if loss is None else take_gradients(loader.steps.trained))
+        yield loss if batch.counts else None, batch.last
 
-    A recipe has that method, because the coordinator chooses its model, and must not learn from a
-    failure who was drawn.
-    """
-    if not hasattr(trainer, "skip_record"):
-        return _backpropagate(trainer, model, inputs)
-    try:
-        with discard_output():  # a warning of the allocator would tell the record's length
-            return _backpropagate(trainer, model, inputs)
-    except Exception as error:
-        if counts:
-            trainer.skip_record(error)
-        return None
+
+def _take_recipe_steps(trainer: Any, loader: Any) -> Iterator[tuple[torch.Tensor | None, bool]]:
+    """The same for a recipe, which makes the passes itself, some of them over several records."""
+    steps = loader.steps
+    for _ in range(len(loader)):
+        share = steps.draw()[steps.ranks.rank :: steps.ranks.world]
+        for losses in trainer.add_to_step(steps, share):
+            yield losses, False
+        steps.finish()
+        yield None, True
 
 
 def _backpropagate(trainer: Trainer, model: Any, inputs: Any) -> torch.Tensor:
@@ -195,10 +195,10 @@ class _LossLog:
             if isinstance(callback, ScratchLog):
                 callback.round = rnd.number
 
-    def add(self, loss: torch.Tensor) -> None:
-        if loss.isfinite():  # a record without labels has the loss NaN
-            self._step[0] += loss.item()
-            self._step[1] += 1
+    def add(self, losses: torch.Tensor) -> None:
+        finite = losses[losses.isfinite()]  # a record without labels has the loss NaN
+        self._step[0] += finite.sum().item()
+        self._step[1] += len(finite)
 
     def end_step(self) -> None:
         """Add the ranks' losses to the totals, and log them if it is time to; collective."""

@@ -56,6 +56,11 @@ class PrivateLoader:
         return self._steps.planned - self._steps.taken
 
     @property
+    def steps(self) -> PrivateSteps:
+        """The round's steps, for fedtrain's own loops."""
+        return self._steps
+
+    @property
     def ends_step(self) -> bool:
         """Whether a scheduler should step after this batch: with `microbatch` only after a step's
         last one, and otherwise always."""

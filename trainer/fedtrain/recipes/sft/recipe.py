@@ -64,18 +64,18 @@ class SFT(Recipe):
         return ExampleEncoder(self.tokenizer, options, self.args.system_prompt, self._stops)
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
-        return (shift_labels(batch["labels"]) != IGNORED).sum()
+        return (shift_labels(batch["labels"]) != IGNORED).sum(dim=1)
 
-    def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
-        return functional.cross_entropy(*compute_logits(model, batch, self._head), reduction="sum")
+    def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
+        logits, targets = compute_logits(model, batch, self._head)
+        return _sum_by_row(functional.cross_entropy(logits, targets, reduction="none"), batch)
 
     def predict(self, batch: Batch) -> Sequence[Any]:
         """For each row, the sum of the losses, and the numbers of learned and of wrong tokens."""
         logits, targets = compute_logits(self.model, batch, self._head)
         losses = functional.cross_entropy(logits, targets, reduction="none").double()
         values = torch.stack([losses, torch.ones_like(losses), logits.argmax(dim=1) != targets], 1)
-        rows = (shift_labels(batch["labels"]) != IGNORED).nonzero()[:, 0]
-        return values.new_zeros(len(batch["labels"]), 3).index_add_(0, rows, values).tolist()
+        return _sum_by_row(values, batch).tolist()
 
     def create_sums(self) -> Sums:
         return np.zeros(3)
@@ -101,3 +101,9 @@ class SFT(Recipe):
                 part = self.tokenizer.decode([label if is_learned else n for n, label in run])
                 text += f"[[{part}]]" if is_learned else part
             yield text
+
+
+def _sum_by_row(values: torch.Tensor, batch: Batch) -> torch.Tensor:
+    """Add up `values`, which has an item for each learned token, within each row of `batch`."""
+    rows = (shift_labels(batch["labels"]) != IGNORED).nonzero()[:, 0]
+    return values.new_zeros(len(batch["labels"]), *values.shape[1:]).index_add(0, rows, values)

@@ -13,9 +13,14 @@ from numpy.typing import NDArray
 from torch.nn import functional
 
 from fedtrain.common.silence import discard_output
+from fedtrain.log import log
 from fedtrain.recipes.data import TokenDataset
-from fedtrain.recipes.training.batches import Record, count_tokens, pad_records, split_batch
+from fedtrain.recipes.training.architectures import find_obstacle
+from fedtrain.recipes.training.batch_invariance import BatchInvariance
+from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_records, split_batch
+from fedtrain.recipes.training.groups import Grouping, pad_group, plan_grouping
 from fedtrain.recipes.training.heads import select_inputs
+from fedtrain.recipes.training.loading import count_vocabulary
 
 _BATCH_TOKENS = {"cpu": 1024, "cuda": 16384}
 _SORTED_TOGETHER = 1024
@@ -28,32 +33,71 @@ class FeatureExtractor:
         self._encoder, self._tokenizer = encoder.eval().requires_grad_(False), tokenizer
         if torch.cuda.is_available():
             encoder.to(torch.device("cuda", int(os.environ.get("LOCAL_RANK", "0"))))
+        self._grouping = Grouping()
         self.size: int = self.extract([{"input_ids": [0]}]).shape[1]
 
-    @torch.no_grad()
     def extract(self, records: Sequence[Record]) -> NDArray[np.float32]:
         order = sorted(range(len(records)), key=lambda at: count_tokens(records[at]), reverse=True)
-        batch = pad_records({"input_ids": records[at]["input_ids"], "labels": []} for at in order)
-        device, parts = self._encoder.device, []
-        for part in split_batch(batch, size=None, tokens=_BATCH_TOKENS[device.type]):
-            inputs = select_inputs(
-                {k: rows.to(device) for k, rows in part.items()}, self._tokenizer
-            )
-            outputs = self._encoder(**inputs)[0] * inputs["attention_mask"][..., None]
-            parts.append(functional.normalize(outputs.sum(dim=1)).cpu().numpy())
-        return np.concatenate(parts)[np.argsort(order)]
+        batch = pad_records(_keep_tokens(records[at]) for at in order)
+        parts = split_batch(batch, size=None, tokens=_BATCH_TOKENS[self._encoder.device.type])
+        return np.concatenate([self._encode(part) for part in parts])[np.argsort(order)]
 
-    def extract_alone(self, record: Record) -> NDArray[np.float32]:
-        """The features from a pass that sees no other record, or NaN if the pass fails.
+    def extract_apart(self, records: Sequence[Record]) -> NDArray[np.float32]:
+        """Features that depend on no other record, and are NaN for a record whose pass fails.
 
         The coordinator chooses the model, which might mix the records of a batch, and must not
         learn from a failure that a record exists.
         """
+        records = [_keep_tokens(record) for record in records]
+        features = np.empty((len(records), self.size), np.float32)
+        with discard_output():
+            for positions, width in self._grouping.split(records):
+                positions.sort(key=lambda at: count_tokens(records[at]), reverse=True)
+                features[positions] = self._try_pass([records[at] for at in positions], width)
+        return features
+
+    def rehearse(self, length: int) -> None:
+        """Make the most demanding passes of `extract_apart`, which then cannot fail on a record,
+        and let short records share passes if the encoder can keep them apart."""
+        self._run_pass([self._make_up(length)], None)
+        grouping = plan_grouping(length)
+        if grouping.widths and find_obstacle(self._encoder) is None:
+            width = grouping.widths[-1]
+            records = [self._make_up(width - 1)] * grouping.count_fitting(width)
+            try:
+                self._run_pass(records, width)
+            except Exception as error:
+                log(f"each text gets a pass of its own, because a larger one failed: {error!r}")
+            else:
+                self._grouping = grouping
+
+    def _make_up(self, length: int) -> Record:
+        return _keep_tokens({"input_ids": np.arange(length) % count_vocabulary(self._encoder)})
+
+    def _try_pass(self, records: Sequence[Record], width: int | None) -> NDArray[np.float32]:
         try:
-            with discard_output():
-                return self.extract([record])
-        except Exception:  # The trainer counts the record as failed, and tells its owner.
-            return np.full((1, self.size), np.nan, np.float32)
+            return self._run_pass(records, width)
+        except Exception:
+            if len(records) == 1:  # The trainer counts the record as failed, and tells its owner.
+                return np.full((1, self.size), np.nan, np.float32)
+        return np.concatenate([self._try_pass([record], width) for record in records])
+
+    def _run_pass(self, records: Sequence[Record], width: int | None) -> NDArray[np.float32]:
+        if width is None:
+            return self.extract(records)
+        with BatchInvariance():
+            return self._encode(pad_group(records, width))
+
+    @torch.no_grad()
+    def _encode(self, batch: Batch) -> NDArray[np.float32]:
+        on_device = {name: rows.to(self._encoder.device) for name, rows in batch.items()}
+        inputs = select_inputs(on_device, self._tokenizer)
+        outputs = self._encoder(**inputs)[0] * inputs["attention_mask"][..., None]
+        return functional.normalize(outputs.sum(dim=1)).cpu().numpy()
+
+
+def _keep_tokens(record: Record) -> Record:
+    return {"input_ids": record["input_ids"], "labels": []}
 
 
 class FeatureDataset:
@@ -90,7 +134,7 @@ def _extract_all(
 ) -> Iterator[NDArray[np.float32]]:
     for start in range(0, len(records), _SORTED_TOGETHER):
         chunk = [records[at] for at in range(start, min(start + _SORTED_TOGETHER, len(records)))]
-        yield from map(extractor.extract_alone, chunk) if private else [extractor.extract(chunk)]
+        yield extractor.extract_apart(chunk) if private else extractor.extract(chunk)
 
 
 def _write(path: Path, pieces: Iterator[NDArray[np.float32]]) -> None:

@@ -82,7 +82,7 @@ class FrozenTextClassification(TextClassification):
 
     def create_encoder(self, options: DataOptions) -> LabeledTextEncoder:
         if options.private:  # what fails now cannot fail on a record
-            self._extractor.extract([super().make_up(options.max_length)])
+            self._extractor.rehearse(options.max_length)
         return super().create_encoder(options)
 
     def prepare_records(self, records: TokenDataset, *, private: bool) -> Records:

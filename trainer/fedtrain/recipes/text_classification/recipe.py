@@ -80,12 +80,12 @@ class TextClassification(Recipe):
         return logits.float()
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
-        return (batch["labels"][:, :1] != IGNORED).sum()  # A rank's batch may be empty.
+        return (batch["labels"][:, :1] != IGNORED).sum(dim=1)  # A rank's batch may be empty.
 
-    def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
-        return self._compute_losses(self.compute_logits(model, batch), batch["labels"]).sum()
+    def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
+        return self._score(self.compute_logits(model, batch), batch["labels"])
 
-    def _compute_losses(self, logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+    def _score(self, logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
         if not self.args.multi_label:
             return functional.cross_entropy(logits, labels[:, 0], reduction="none")
         # The encoder's mark for the end of the labels, and the padding, go to a spare column.
@@ -100,7 +100,7 @@ class TextClassification(Recipe):
     def predict(self, batch: Batch) -> Sequence[Any]:
         """For each row, its loss and the positions of the predicted labels."""
         logits = self.compute_logits(self.model, batch)
-        losses, logits = self._compute_losses(logits, batch["labels"]).tolist(), logits.cpu()
+        losses, logits = self._score(logits, batch["labels"]).tolist(), logits.cpu()
         if self.args.multi_label:
             chosen = [np.flatnonzero(row).tolist() for row in (logits > 0).numpy()]
         else:

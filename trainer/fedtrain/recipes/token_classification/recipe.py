@@ -62,10 +62,10 @@ class TokenClassification(Recipe):
         return TagEncoder(self.tokenizer, options, kinds, self._classes)
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
-        return (batch["labels"] != IGNORED).sum()
+        return (batch["labels"] != IGNORED).sum(dim=1)
 
-    def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
-        return _compute_losses(self._compute_logits(model, batch), batch).sum()
+    def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
+        return _compute_losses(self._compute_logits(model, batch), batch).sum(dim=1)
 
     def _compute_logits(self, model: Any, batch: Batch) -> torch.Tensor:
         logits: torch.Tensor = model(**heads.select_inputs(batch, self.tokenizer)).logits

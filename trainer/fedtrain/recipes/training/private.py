@@ -1,10 +1,12 @@
 """A recipe with a privacy budget: `fedtrain.hf` takes the steps, and no record can fail one."""
 
+import contextlib
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
+from torch import Tensor
 from torch.optim.lr_scheduler import LambdaLR
 from torch.utils.checkpoint import checkpoint
 from transformers import Trainer
@@ -12,9 +14,14 @@ from transformers import Trainer
 from fedtrain.common.silence import discard_output
 from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
+from fedtrain.log import log
 from fedtrain.participant.round import Round
+from fedtrain.privacy.record_gradients import take_gradients
+from fedtrain.privacy.steps import PrivateSteps, list_trained
 from fedtrain.recipes.data import Split
+from fedtrain.recipes.training.architectures import find_obstacle
 from fedtrain.recipes.training.batches import Batch, Record, Records, pad_records, split_batch
+from fedtrain.recipes.training.groups import Grouping, differentiate_rows, pad_group, plan_grouping
 from fedtrain.recipes.training.private_data import log_locally, publish_counts
 from fedtrain.recipes.training.recipe import Sums
 from fedtrain.recipes.training.settings import Tuning
@@ -22,7 +29,7 @@ from fedtrain.recipes.training.trainer import RecipeTrainer
 
 
 class PrivateRecipeTrainer(RecipeTrainer):
-    """Gives `fedtrain.hf` the mean loss of one record's targets, and the round's plan."""
+    """Gives `fedtrain.hf` the gradient of each record's mean loss, and the round's plan."""
 
     # The recipe's own versions spread a step over the ranks, which `rnd.private` does here.
     training_step = Trainer.training_step
@@ -33,16 +40,15 @@ class PrivateRecipeTrainer(RecipeTrainer):
         super().__init__(*given, **named)
         for callback in list(self.callback_handler.callbacks):
             self.remove_callback(callback)
-        self.data_collator = pad_records
-        self.args.remove_unused_columns = False
         self._task = task
         self._rehearsed = 0
+        self._grouping = Grouping()
         self._current: Split | None = None
         self._label = ""
         self._failures: list[str] = []
 
     def rehearse(self, tuning: Tuning) -> None:
-        """Make the passes of the most demanding record, so that no real one is the first to fail.
+        """Make the most demanding passes, so that no real record is the first to fail.
 
         Raises ContractError (OutOfMemory).
         """
@@ -52,9 +58,12 @@ class PrivateRecipeTrainer(RecipeTrainer):
         model: Any = self.model
         was_training = model.training
         try:
+            model.train()
             # BigBird changes its attention for good when it first meets a short record.
-            self._backpropagate_made_up(2)
-            self._backpropagate_made_up(length)
+            for own in (2, length):
+                with self._reserve_memory():
+                    self._differentiate([self.recipe.make_up(own)], None)
+            self._grouping = self._rehearse_groups(length)
         except (MemoryError, RuntimeError) as error:
             # A failed allocation on the CPU has no class of its own.
             is_full = isinstance(error, MemoryError | torch.OutOfMemoryError)
@@ -70,22 +79,40 @@ class PrivateRecipeTrainer(RecipeTrainer):
             model.train(was_training)
         self._rehearsed = length
 
-    def _backpropagate_made_up(self, length: int) -> None:
-        model: Any = self.model
+    def _rehearse_groups(self, length: int) -> Grouping:
+        """How records of at most `length` tokens will share passes, if they can."""
+        grouping = plan_grouping(length, self._trained, most=self._micro_batch_size)
+        obstacle = find_obstacle(self.recipe.model)
+        if obstacle is None and grouping.widths:
+            width = grouping.widths[-1]
+            records = [self.recipe.make_up(width - 1)] * grouping.count_fitting(width)
+            try:
+                # A narrower pass has no more tokens, but the gradients of more records.
+                with self._reserve_memory(gradients=grouping.size):
+                    self._differentiate(records, width)
+            except Exception as error:
+                obstacle = f"a pass over made-up records failed with {error!r}"
+        if obstacle is not None and self.is_world_process_zero():
+            log(f"each record gets a pass of its own, which is slower for short texts: {obstacle}")
+        return grouping if obstacle is None else Grouping()
+
+    @contextlib.contextmanager
+    def _reserve_memory(self, gradients: int = 0) -> Iterator[None]:
+        """A step also holds the sum of the gradients, and AdamW's two moments."""
         assert self.optimizer is not None
-        # A step also holds the sum of the gradients, and AdamW's two moments.
         reserved = [
             torch.zeros_like(weight, dtype=torch.float32)
-            for weight in model.parameters()
-            if weight.requires_grad
+            for weight in self._trained
             for _ in range(1 if self.optimizer.state.get(weight) else 3)
         ]
-        batch = self._prepare_inputs(pad_records([self.recipe.make_up(length)]))
-        model.train()
-        with self.accelerator.autocast(), self.compute_loss_context_manager():
-            loss = self.compute_loss(model, batch)
-        loss.backward()
+        reserved.append(torch.zeros(gradients, sum(one.numel() for one in self._trained)))
+        yield
         reserved.clear()
+
+    @property
+    def _trained(self) -> list[Tensor]:
+        assert self.optimizer is not None
+        return list_trained(self.optimizer)
 
     def begin_counting(self, split: Split, label: str) -> None:
         """Start the counts of a task that works on `split`; `label` names it in data.log."""
@@ -112,11 +139,54 @@ class PrivateRecipeTrainer(RecipeTrainer):
     def get_total_train_batch_size(self, args: Any) -> int:
         return self._patients_per_step
 
-    def compute_loss(
-        self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
-    ) -> Any:
-        targets = self.recipe.count_targets(inputs)
-        compute = functools.partial(super().compute_loss, model, num_items_in_batch=targets)
+    def add_to_step(self, steps: PrivateSteps, indices: Sequence[int]) -> Iterator[Tensor]:
+        """Add the gradients of these records to the step, and yield the losses of each pass.
+
+        A record whose pass fails counts as zero, because the coordinator chooses the model, and
+        must not learn from a failure who was drawn.
+        """
+        data: Any = self.train_dataset
+        records = [data[index] for index in indices]
+        for positions, width in self._grouping.split(records):
+            yield from self._add_pass(steps, [records[at] for at in positions], width)
+
+    def _add_pass(
+        self, steps: PrivateSteps, records: Sequence[Record], width: int | None
+    ) -> Iterator[Tensor]:
+        steps.begin_pass()
+        try:
+            with discard_output():  # a warning of the allocator would tell the record's length
+                gradients, losses = self._differentiate(records, width)
+        except Exception as error:
+            if len(records) == 1:
+                self._skip_record(error)
+                return
+        else:
+            steps.add(gradients)
+            del gradients
+            yield losses
+            return
+        # With the same width, the other records get exactly the gradients that they would have had.
+        for record in records:
+            yield from self._add_pass(steps, [record], width)
+
+    def _differentiate(
+        self, records: Sequence[Record], width: int | None
+    ) -> tuple[list[Tensor], Tensor]:
+        """Each record's gradients and mean loss, for a pass of `Grouping.split`."""
+        recipe, trained = self.recipe, self._trained
+        if width is not None:
+            return differentiate_rows(recipe, pad_group(records, width), trained)
+        for weight in trained:
+            weight.grad = None
+        with self.accelerator.autocast(), self.compute_loss_context_manager():
+            loss = self._compute_mean_loss(self._prepare_inputs(pad_records(records)))
+        loss.backward()
+        return take_gradients(trained), loss.detach().reshape(1)
+
+    def _compute_mean_loss(self, inputs: Batch) -> Any:
+        targets = self.recipe.count_targets(inputs).sum()
+        compute = functools.partial(self.compute_loss, self.model, num_items_in_batch=targets)
         if len(inputs["labels"]) == 1:
             return compute(inputs)
         # A record with many rows must not need more memory than the rehearsal has tried, so the
@@ -126,7 +196,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
             return compute(inputs)
         return sum(checkpoint(compute, part, use_reentrant=False) for part in parts)
 
-    def skip_record(self, error: Exception) -> None:
+    def _skip_record(self, error: Exception) -> None:
         """Count a pass that has failed. The error's text may tell the record's length."""
         self._failures.append(type(error).__name__)
 
@@ -151,7 +221,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
             super()._add_records(found, records)
         except Exception as error:
             if len(records) == 1:
-                self.skip_record(error)
+                self._skip_record(error)
                 return
         else:
             sums += found

@@ -65,13 +65,13 @@ class Recipe(ABC):
 
     @abstractmethod
     def count_targets(self, batch: Batch) -> torch.Tensor:
-        """The number of things to predict in `batch`, over which a step's loss is the mean."""
+        """For each row, the number of things to predict; a step's loss is the mean over all."""
 
     @abstractmethod
-    def sum_losses(self, model: Any, batch: Batch) -> torch.Tensor:
-        """The sum of the losses of all targets. `model` is `self.model`, perhaps wrapped in DDP.
+    def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
+        """For each row, the sum of its targets' losses. `model` is `self.model`, perhaps in DDP.
 
-        A row in which every label is `IGNORED` adds zero, and must still reach the weights.
+        A row in which every label is `IGNORED` gives zero, and must still reach the weights.
         """
 
     @abstractmethod

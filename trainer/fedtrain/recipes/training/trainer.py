@@ -139,7 +139,7 @@ class RecipeTrainer(Trainer):
 
     def training_step(self, model: Any, inputs: Batch, num_items_in_batch: Any = None) -> Any:
         """Accumulate the gradients of this rank's share of a step."""
-        own = self.recipe.count_targets(inputs).to(self.args.device)
+        own = self.recipe.count_targets(inputs).sum().to(self.args.device)
         # The ranks' gradients are averaged, so each rank divides by the mean number of targets.
         targets = self.accelerator.reduce(own, "sum").clamp(min=1) / self.args.world_size
         # A rank without records must still take part in the reduction of the gradients.
@@ -153,7 +153,7 @@ class RecipeTrainer(Trainer):
     def compute_loss(
         self, model: Any, inputs: Batch, return_outputs: bool = False, num_items_in_batch: Any = 1
     ) -> Any:
-        return self.recipe.sum_losses(model, inputs) / num_items_in_batch
+        return self.recipe.compute_losses(model, inputs).sum() / num_items_in_batch
 
     def floating_point_ops(self, inputs: Batch) -> int:
         return 0  # the Trainer would count the model's parameters in every step

@@ -1,0 +1,88 @@
+"""Groups short records for private passes, in which none can change the result of another.
+
+A record is padded to a width that follows from its own length, and only meets records of that
+width. It always gets some padding, because Transformers takes another path for a batch without any.
+"""
+
+import bisect
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.training.batch_invariance import BatchInvariance
+from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_records
+from fedtrain.recipes.training.recipe import Recipe
+
+WIDTHS = (8, 12, 16, 20, 24, 32, 40, 48, 56, 64, 80, 96, 112, 128)
+"""More widths would need more passes, and fewer more padding. A longer record gains little."""
+_TOKENS = 512
+_RECORDS = 64
+_VALUES = 1 << 26
+"""Most values in the gradients of a group's records."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grouping:
+    """widths: those that the model can read; none if it may mix records. size: most records."""
+
+    widths: Sequence[int] = ()
+    size: int = _RECORDS
+
+    def split(self, records: Sequence[Record]) -> Iterator[tuple[list[int], int | None]]:
+        """The positions of the records of each pass, and its width, or None for a record that
+        needs an ordinary pass of its own."""
+        by_width: dict[int | None, list[int]] = {}
+        for at, record in enumerate(records):
+            by_width.setdefault(self._choose_width(record), []).append(at)
+        for width, positions in by_width.items():
+            size = 1 if width is None else self.count_fitting(width)
+            for start in range(0, len(positions), size):
+                yield positions[start : start + size], width
+
+    def count_fitting(self, width: int) -> int:
+        """The most records in a pass of `width`; none has more tokens than the widest."""
+        widest = self.widths[-1]
+        return min(self.size, _TOKENS // widest * widest // width)
+
+    def _choose_width(self, record: Record) -> int | None:
+        # The tokens of a record with features do not reach the model.
+        at = 0 if "features" in record else bisect.bisect(self.widths, count_tokens(record))
+        return self.widths[at] if at < len(self.widths) and "lengths" not in record else None
+
+
+def plan_grouping(
+    max_length: int, trained: Sequence[Tensor] = (), *, most: int | None = None
+) -> Grouping:
+    """The grouping for a model in which `find_obstacle` has found nothing.
+
+    most: the limit that the manifest sets on the records of a pass, if any.
+    """
+    size = min(most or _RECORDS, _RECORDS, _VALUES // max(1, sum(one.numel() for one in trained)))
+    widths = [width for width in WIDTHS if width <= max_length]
+    return Grouping(widths=widths, size=size) if size > 1 else Grouping()
+
+
+def pad_group(records: Sequence[Record], width: int) -> Batch:
+    """A batch of `width` tokens with a row for each record, the longest first."""
+    batch = pad_records(records)
+    if "features" not in batch:
+        for name, filler in (("input_ids", 0), ("attention_mask", 0), ("labels", IGNORED)):
+            missing = max(0, width - batch[name].shape[1])
+            batch[name] = functional.pad(batch[name], (0, missing), value=filler)
+    return batch
+
+
+def differentiate_rows(
+    recipe: Recipe, batch: Batch, trained: Sequence[Tensor]
+) -> tuple[list[Tensor], Tensor]:
+    """The gradients of each row's mean loss, as [rows, *shape] for each parameter; the losses."""
+    rows = len(batch["labels"])
+    views = {id(one): one.detach().expand(rows, *one.shape).requires_grad_() for one in trained}
+    with BatchInvariance(views):
+        losses = recipe.compute_losses(recipe.model, batch) / recipe.count_targets(batch)
+    gradients = torch.autograd.grad(losses.sum(), list(views.values()), materialize_grads=True)
+    return list(gradients), losses.detach()
