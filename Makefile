@@ -45,6 +45,21 @@ finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospi
 	.venv/bin/python $(FINETUNE)/ask.py runs/specialties-model runs/data/north/test.csv
 	@echo "docs:   docs/tutorial/finetune.md shows how to use your own model and data"
 
+.PHONY: private
+private: .venv/private ## Train a private model that beats each hospital's own, on this machine
+	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
+		{ rm -r .venv && make --no-print-directory .venv/private; }
+	@echo "== five hospitals share the noise that protects their patients: examples/09-shared-noise"
+	@# These hospitals are made up, so each run may begin with new keys and new ledgers.
+	@rm -rf runs/triage && mkdir -p runs
+	PATH="$(CURDIR)/.venv/bin:$$PATH" examples/09-shared-noise/run.sh runs/triage
+	@echo "docs:   docs/tutorial/sites.md trains the same model at separate sites"
+
+.venv/private: .venv/finetune
+	.venv/bin/python -m pip install --no-compile --disable-pip-version-check \
+		-c constraints.txt -e '.[signing]'
+	@touch $@
+
 .venv/finetune: .venv/ready
 	@echo "== adding torch, Transformers and PEFT to .venv: a few gigabytes"
 	.venv/bin/python -m pip install --no-compile --disable-pip-version-check \

@@ -60,14 +60,8 @@ def write_table(path: Path, codes: list[str]) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("folder", type=Path, help="gets one subfolder for each hospital")
-    parser.add_argument("--small", action="store_true", help="write fewer records, for a quick run")
-    args = parser.parse_args()
-    folder = args.folder
+    folder = parser.parse_args().folder
     training, tests = split_codes()
-    if args.small:
-        # A privacy budget needs 100 patients, by a noisy count.
-        training = {hospital: codes[:130] for hospital, codes in training.items()}
-        tests = tests[: 2 * len(SPECIALTIES)]
     for hospital, codes in training.items():
         write_table(folder / hospital / "train.csv", codes)
         write_table(folder / hospital / "test.csv", tests)

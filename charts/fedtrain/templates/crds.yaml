@@ -3730,7 +3730,7 @@ spec:
                     maximum: 1
                     type: number
                     description: 'With shared noise, the probability with which a round draws each
-                      person. Default: 0.25.'
+                      person. Default: 0.25, or 0.5 with recipe.freezeBase.'
                     minimum: 0
                   roster:
                     example: 9f2c71d044abe1807b35c6aa10e2d94f

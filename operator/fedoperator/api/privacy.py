@@ -13,6 +13,8 @@ from fedoperator.api.secagg_rules import Fingerprint, KeyHolders
 from fedoperator.api.strategy import COUNTING
 
 SAMPLE_RATE = 0.25
+HEAD_SAMPLE_RATE = 0.5
+"""A larger sample gives a slightly better model, and with cached features it costs little."""
 
 
 class Budget(Model):
@@ -73,7 +75,8 @@ class Privacy(Model):
     better model but relies on one of two key holders being honest. Default: Local."""
 
     sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
-    """With shared noise, the probability with which a round draws each person. Default: 0.25."""
+    """With shared noise, the probability with which a round draws each person. Default: 0.25, or
+    0.5 with recipe.freezeBase."""
 
     roster: Fingerprint | None = None
     """Fingerprint of the roster (all participants' public keys), as `fedtrain keys roster` prints

@@ -34,7 +34,7 @@ from fedoperator.api.field_types import (
 )
 from fedoperator.api.network import Network
 from fedoperator.api.personalization import Ditto, FineTune, Personalization
-from fedoperator.api.privacy import SAMPLE_RATE, Budget, Privacy
+from fedoperator.api.privacy import HEAD_SAMPLE_RATE, SAMPLE_RATE, Budget, Privacy
 from fedoperator.api.recipe import Recipe, RecipeOverride, build_command
 from fedoperator.api.scheduling import Scheduling
 from fedoperator.api.secagg_rules import PartyIdentity
@@ -514,7 +514,8 @@ class TrainingSpec(Model):
     @property
     def sample_rate(self) -> float:
         """With shared noise, the probability with which a round draws each person."""
-        return (self.privacy.sample_rate if self.privacy else None) or SAMPLE_RATE
+        default = HEAD_SAMPLE_RATE if self.recipe and self.recipe.freeze_base else SAMPLE_RATE
+        return (self.privacy.sample_rate if self.privacy else None) or default
 
     @property
     def effective_strategy(self) -> StrategySpec:

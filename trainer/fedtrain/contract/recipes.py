@@ -255,7 +255,7 @@ RECIPES: Mapping[str, RecipeInfo] = {
         settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
         fewest_labels=2,
         learning_rates={"all": 5e-5, "lora": 5e-4, "head": 3e-3},
-        shared_noise_rates={"all": 1e-4, "lora": 2e-3, "head": 0.02},
+        shared_noise_rates={"all": 1e-4, "lora": 2e-3, "head": 0.01},
     ),
     "TokenClassification": RecipeInfo(
         module="fedtrain.recipes.token_classification",
