@@ -18,7 +18,7 @@ from fedtrain.identity.roster import Roster
 from fedtrain.recipes.text_classification.frozen import FeatureHead
 
 PLAIN_ROUNDS, SHARED_ROUNDS = 10, 60
-LOCAL_RECIPE = {"steps": 6, "batchSize": 160, "learningRate": 0.02}
+LOCAL_RECIPE = {"steps": 6, "batchSize": 160, "learningRate": 0.04}
 """The defaults, many steps of 8 people, would make local noise look worse than it has to be."""
 
 

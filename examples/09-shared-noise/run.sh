@@ -22,3 +22,7 @@ sed "s/0\{32\}/$fingerprint/" "$example/federation.yaml" > federation.yaml
 
 echo "== the hospitals train together, then alone, and then each adapts the shared model"
 fedtrain run federation.yaml --out out --jobs 5 "$@"
+
+echo "== the accuracy on each hospital's own test set"
+# The training has finished, so the same command only prints its result again.
+fedtrain run federation.yaml --out out --quiet "$@" | grep -E '^(METRIC|accuracy) '
