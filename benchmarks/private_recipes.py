@@ -22,9 +22,6 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from fedtrain import contract
 
-WARM_UP = 2
-"""Steps that are not timed, because they allocate memory and try the shapes of products."""
-
 
 @dataclass(frozen=True, slots=True)
 class Case:
@@ -35,8 +32,8 @@ class Case:
 
 
 CASES = {
-    "MiniLM": Case("TextClassification", "sentence-transformers/all-MiniLM-L6-v2", 64, 20),
-    "SmolLM2": Case("SFT", "HuggingFaceTB/SmolLM2-135M-Instruct", 32, 7),
+    "MiniLM": Case("TextClassification", "sentence-transformers/all-MiniLM-L6-v2", 64, 12),
+    "SmolLM2": Case("SFT", "HuggingFaceTB/SmolLM2-135M-Instruct", 32, 3),
 }
 
 
@@ -92,7 +89,7 @@ def serve(name: str, form: str, data: Path) -> None:
             contract.update_folder("north", 1, 1),
             model=contract.ModelRef(path="global/0/1", digest=digest),
             budget={"epsilon": 3.0, "delta": 1e-5, "rounds": 1} if is_private else None,
-            parameters={"steps": WARM_UP + case.steps, "batchSize": case.batch, "maxLength": 64},
+            parameters={"steps": 1 + case.steps, "batchSize": case.batch, "maxLength": 64},
         )
 
 
@@ -113,12 +110,12 @@ def compare(data: Path) -> None:
     for name, case in CASES.items():
         with contextlib.ExitStack() as stack:
             pair = [stack.enter_context(start(name, form, data)) for form in ("plain", "private")]
-            for process in pair:
+            for process in pair:  # the first step includes the start, and is not timed
                 process.stdout.readline()  # type: ignore[union-attr]
-            turns = [[take_step(one) for one in pair] for _ in range(WARM_UP - 1 + case.steps)]
+            turns = [[take_step(one) for one in pair] for _ in range(case.steps)]
         plain, private = (
             sum(records for _, records in steps) / sum(seconds for seconds, _ in steps)
-            for steps in zip(*turns[WARM_UP - 1 :], strict=True)
+            for steps in zip(*turns, strict=True)
         )
         rates = f"ordinary {plain:6.1f} records/s  private {private:6.1f} records/s"
         print(f"{name:8} {rates}  {private / plain:.2f}", flush=True)

@@ -137,7 +137,7 @@ def _multiply_rows(rows: Tensor, matrix: Tensor) -> Tensor:
         return _multiply_rows(functional.pad(rows, (0, 0, 0, -count % 16)), matrix)[:count].clone()
     if not count or _rounds_like_tile(_describe(rows), _describe(matrix), torch.get_num_threads()):
         return torch.mm(rows, matrix)
-    tiles = functional.pad(rows, (0, 0, 0, -count % _TILE_ROWS)).split(_TILE_ROWS)
+    tiles = torch.split(functional.pad(rows, (0, 0, 0, -count % _TILE_ROWS)), _TILE_ROWS)
     return torch.cat([torch.mm(tile, matrix) for tile in tiles])[:count].clone()
 
 
@@ -150,7 +150,7 @@ def _multiply_matrices(left: Tensor, right: Tensor) -> Tensor:
         _describe(left), _describe(right), torch.get_num_threads()
     ):
         return torch.bmm(left, right)
-    pairs = zip(left.split(1), right.split(1), strict=True)
+    pairs = zip(torch.split(left, 1), torch.split(right, 1), strict=True)
     return torch.cat([torch.bmm(_align(one), _align(other)) for one, other in pairs])
 
 

@@ -17,7 +17,7 @@ from fedtrain.recipes.training.batch_invariance import BatchInvariance
 from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_records
 from fedtrain.recipes.training.recipe import Recipe
 
-WIDTHS = (8, 12, 16, 20, 24, 32, 40, 48, 56, 64, 80, 96, 112, 128)
+WIDTHS = (12, 16, 24, 32, 48, 64, 80, 96, 128)
 """More widths would need more passes, and fewer more padding. A longer record gains little."""
 _TOKENS = 512
 _RECORDS = 64
