@@ -7,6 +7,8 @@ import json
 import os
 import resource
 import select
+import socket
+import struct
 import subprocess
 import sys
 import threading
@@ -87,6 +89,19 @@ def test_a_participant_that_reconnects_after_the_end_still_learns_of_it(hub: Hub
     operator.say({"tasks": {}, "round": 1, "over": True})
     time.sleep(0.5)
     assert hub.participant("a").heard("end")
+
+
+def test_the_hub_does_not_wait_for_a_pod_whose_exit_resets_the_connection(hub: Hub) -> None:
+    """The kernel resets it if the process exits with a heartbeat unread, as an opener may."""
+    operator, opener = hub.operator(), hub.participant("a")
+    opener.say(report("open/1/a/1", state="Succeeded"))
+    assert operator.heard("open/1/a/1")
+    operator.say({"tasks": {}, "round": 1, "over": True})
+    assert opener.heard("end")
+    opener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    opener.close()
+    assert hub.process.wait(PATIENCE) == 0
+    assert "to reconnect" not in hub.log.read_text()
 
 
 LAST_WORD = """

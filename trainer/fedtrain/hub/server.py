@@ -215,10 +215,8 @@ class Hub:
                 await self._serve_participant(messages, peer)
             else:
                 await self._serve_operator(messages, peer)
-        except EOFError:
+        except (EOFError, ConnectionError):  # a pod that exits with unread messages resets it
             has_left = peer is not None and self._should_stop(peer)
-        except ConnectionError:
-            pass  # a pod may end without closing its connection
         except (OSError, ValueError, KeyError, TypeError) as error:
             who = "an unknown caller" if peer is None else peer.participant or "the operator"
             log(f"closed the connection from {who}: {error}")
@@ -364,10 +362,14 @@ class Hub:
         The participants' scripts need time to end. Participants whose connections broke must
         reconnect first to learn that the training is over.
         """
-        until = time.monotonic() + DISCONNECT_SECONDS
+        until, has_logged = time.monotonic() + DISCONNECT_SECONDS, False
         while (now := time.monotonic()) < until:
-            if not self._participants and now >= self._disconnected_at + HUB_SILENCE:
+            is_awaited = now < self._disconnected_at + HUB_SILENCE
+            if not self._participants and not is_awaited:
                 break
+            if is_awaited and not has_logged:
+                log(f"a participant's connection broke; it has {HUB_SILENCE:.0f} s to reconnect")
+                has_logged = True
             await asyncio.sleep(0.05)
         self._stop.set()
 
