@@ -11,6 +11,7 @@ import pytest
 
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import BUDGET_SPENT, Role
+from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, with_a_budget
 
 ROLES = (Role.INIT, Role.TRAIN, Role.EVALUATE)
@@ -203,3 +204,34 @@ def test_only_a_fatal_failure_while_training_says_that_no_budget_is_left() -> No
     cluster.fail(cluster.task("north"), Failure.DATA, BUDGET_SPENT)
     cluster.settle()
     assert cluster.participant("north").state == "Failed"
+
+
+OWN_MODELS = {"evaluation": {"baselines": ["Alone"]}, "personalization": {"fineTune": {}}}
+
+
+def list_own_models(cluster: SimulatedCluster) -> list[tuple[Role, int]]:
+    keys = (key for key in cluster.created if key.role in (Role.PERSONALIZE, Role.ALONE))
+    return [(key.role, key.round) for key in keys]
+
+
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
+def test_the_last_model_is_fine_tuned_and_compared_if_the_budget_ends_the_training(make) -> None:
+    cluster = with_a_budget(make(3, rounds=5, **OWN_MODELS), 2).run_to_end()
+    status, last = cluster.training.status, cluster.round(2).status
+    assert (status.phase, status.reason) == ("Succeeded", BUDGET_SPENT)
+    assert list_own_models(cluster) == [(Role.PERSONALIZE, 2)] * 3 + [(Role.ALONE, 2)] * 3
+    assert {task.state for task in (*last.personalization, *last.alone)} == {"Reported"}
+
+
+def test_nothing_is_fine_tuned_if_the_budget_allows_no_round() -> None:
+    cluster = a_private_cluster(budget_attempts=0, **OWN_MODELS).run_to_end()
+    assert (cluster.training.status.phase, list_own_models(cluster)) == ("Failed", [])
+
+
+def test_a_lower_quorum_during_that_fine_tuning_lets_the_training_continue() -> None:
+    cluster = a_private_cluster(budget_attempts=9, rounds=3, quorum={"minimum": 3}, **OWN_MODELS)
+    cluster.in_round(2).fail(cluster.task("north"), Failure.DATA, BUDGET_SPENT)
+    assert cluster.settle().succeed_all(Role.EVALUATE).training.status.phase == "Personalizing"
+    status = cluster.edit_spec(quorum={"minimum": 2}).run_to_end().training.status
+    assert (status.reason, cluster.round(1).status.personalization) == ("AllRoundsDone", [])
+    assert list_own_models(cluster)[3:] == [(Role.PERSONALIZE, 3)] * 3 + [(Role.ALONE, 3)] * 3

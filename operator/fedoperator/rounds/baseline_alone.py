@@ -8,7 +8,7 @@ baseline. A task that fails does not fail the training; `rounds.baselines` repor
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, TaskStatus, any_open
 from fedoperator.api.training import Training
-from fedoperator.rounds import early_stopping, evaluation, personalization
+from fedoperator.rounds import evaluation, personalization
 
 IDLE_SECONDS = 1.0
 """Replaces spec.idleTimeout meanwhile, so that resident pods free their GPUs for the new pods."""
@@ -16,27 +16,25 @@ IDLE_SECONDS = 1.0
 _LOST = "InitialModelLost", "the status no longer names the initial model, which may be deleted"
 
 
-def is_pending(training: Training, rnd: FederatedRound) -> bool:
-    """Whether the participants have yet to finish training alone after this round."""
+def is_pending(training: Training, rnd: FederatedRound, *, is_spent: bool = False) -> bool:
+    """Whether the participants have yet to finish training alone after this round. For
+    `is_spent`, see `personalization.has_final_model`."""
     tasks = rnd.status.alone
-    return _is_due(training, rnd) and (not tasks or any_open(tasks))
+    return _is_due(training, rnd, is_spent) and (not tasks or any_open(tasks))
 
 
-def _is_due(training: Training, rnd: FederatedRound) -> bool:
-    status = rnd.status
+def _is_due(training: Training, rnd: FederatedRound, is_spent: bool) -> bool:
     return (
         "Alone" in training.spec.baselines
-        and status.phase == "Published"
-        and not evaluation.is_pending(training, rnd.spec.round, status)
-        and not personalization.is_pending(training, rnd)
-        and early_stopping.is_last_round(training, rnd)
+        and personalization.has_final_model(training, rnd, is_spent=is_spent)
+        and not personalization.is_pending(training, rnd, is_spent=is_spent)
     )
 
 
-def begin(training: Training, rnd: FederatedRound) -> FederatedRound:
+def begin(training: Training, rnd: FederatedRound, *, is_spent: bool = False) -> FederatedRound:
     """Add the tasks when due, or drop open ones if an edit means that they no longer are."""
     tasks = rnd.status.alone
-    if not _is_due(training, rnd):
+    if not _is_due(training, rnd, is_spent):
         return rnd.with_status(alone=[]) if any_open(tasks) else rnd
     if not tasks and not training.spec.suspend:
         tasks = [TaskStatus(name=name) for name in evaluation.list_evaluators(training.spec)]

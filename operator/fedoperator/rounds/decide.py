@@ -108,9 +108,11 @@ def _advance_rounds(context: Context, rounds: Rounds) -> Rounds:
         if (previous := rounds.get(number - 1)) is not None:
             # If the previous model may remain the last one, evaluate it now, because later
             # reconciliations no longer read its round.
-            is_abandoned = current.status.phase == "Abandoned"
-            is_result = is_abandoned or privacy_budget.is_exhausted(context.spec, current)
-            rounds[number - 1] = phases.advance_evaluation(context, previous, is_result=is_result)
+            is_spent = privacy_budget.is_exhausted(context.spec, current)
+            is_result = is_spent or current.status.phase == "Abandoned"
+            rounds[number - 1] = phases.advance_evaluation(
+                context, previous, is_result=is_result, is_spent=is_spent
+            )
         if not phases.can_begin_next(context, rounds):
             return rounds
         rounds[number + 1] = _sync_round(context, phases.begin_round(context, number + 1, current))

@@ -183,16 +183,19 @@ def _advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
 
 
 def advance_evaluation(
-    context: Context, rnd: FederatedRound, *, is_result: bool = False
+    context: Context, rnd: FederatedRound, *, is_result: bool = False, is_spent: bool = False
 ) -> FederatedRound:
     """Begin a published round's evaluation, fine-tuning and baseline Alone when they are due. For
-    `is_result`, see `evaluation.is_due`."""
+    `is_result`, see `evaluation.is_due`, and for `is_spent`, `personalization.has_final_model`."""
     if rnd.status.phase != "Published":
         return rnd
     # Truncate first, so that every reconciliation averages the same metrics.
     rnd = size_limit.truncate_round(context.spec, rnd)
-    evaluate = partial(evaluation.begin, is_result=is_result)
-    for begin in (evaluate, personalization.begin, baseline_alone.begin):
+    for begin in (
+        partial(evaluation.begin, is_result=is_result),
+        partial(personalization.begin, is_spent=is_spent),
+        partial(baseline_alone.begin, is_spent=is_spent),
+    ):
         rnd = begin(context.training, rnd)
         rnd = rnd.replace(status=deadline.enforce(context, rnd.status))
         if scoring.is_pending(rnd.status):

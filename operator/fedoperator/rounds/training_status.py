@@ -264,19 +264,21 @@ def _is_evaluating(training: Training, rounds: Rounds, *, is_result: bool = Fals
 
 def _phase_without_budget(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     """The phase of a training whose participants have too little privacy budget for the current
-    round. The last published model is the result of the training, and may still be evaluated."""
+    round. The last published model is the result, and gets what follows a last round."""
     training, number = context.training, max(rounds)
     before = {n: rnd for n, rnd in rounds.items() if n == number - 1}
-    if not _is_evaluating(training, before, is_result=True):
+    is_tuning = any(personalization.is_pending(training, r, is_spent=True) for r in before.values())
+    is_alone = any(baseline_alone.is_pending(training, r, is_spent=True) for r in before.values())
+    if not (is_tuning or is_alone or _is_evaluating(training, before, is_result=True)):
         model = _newest_model(training, rounds)
         newest = model.round if model else 0
-        return "Succeeded" if newest else "Failed", privacy_budget.describe_end(
-            training, rounds[number], newest
-        )
+        end = privacy_budget.describe_end(training, rounds[number], newest)
+        missing = baselines.describe_missing(baselines.compare(training, rounds))
+        return "Succeeded" if newest else "Failed", replace(end, message=end.message + missing)
     if training.spec.suspend:
         return "Suspended", _SUSPENDED
     problem, blocked = _find_blocker(context, before)
-    return "Blocked" if blocked else "Evaluating", problem
+    return "Blocked" if blocked else "Personalizing" if is_tuning else "Evaluating", problem
 
 
 def _find_fatal_problem(training: Training, status: RoundStatus) -> Problem | None:
