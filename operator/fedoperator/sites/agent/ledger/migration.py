@@ -87,9 +87,8 @@ def _take_over_part(part: Location) -> None:
         found = charges.read_files(part.whole.old_folder, part.old_folder)
         digests, seen = _hash_files(found), _read_seen(part.folder)
         changed = {name: found[name] for name in found if digests[name] != seen.get(name)}
-        if (
-            ledger.LEDGER_FILE in changed
-        ):  # only that file says which of its lines are shared rounds
+        # Only shared.json says which lines of ledger.json are shared rounds.
+        if ledger.LEDGER_FILE in changed:
             changed |= {name: found[name] for name in found.keys() & {ledger.SHARED_FILE}}
         entries = charges.parse(part.old_folder, changed)
     except ledger.LedgerError as error:
