@@ -159,6 +159,7 @@ def test_ranks_divide_each_draw_and_get_equally_many_passes():
         people = Patients(ids, 40, ranks)
         steps = SimpleNamespace(ranks=ranks, trained=[], planned=50, taken=0)
         steps.draw = lambda people=people: people.draw(0.3).tolist()
+        steps.divide = people.divide
         steps.begin_pass = steps.finish = lambda: None
         loader = PrivateLoader(DataLoader(range(40)), steps, SteadyRates(sgd))
         passes.append([])
@@ -171,5 +172,7 @@ def test_ranks_divide_each_draw_and_get_equally_many_passes():
         assert len({one.last for _, one in together}) == 1
         step += [record for record, one in together if one.counts]
         if together[0][1].last:
-            assert sorted(step) == sorted(alone.draw(0.3).tolist())
+            drawn = alone.draw(0.3).tolist()
+            assert sorted(step) == sorted(drawn)
+            alone.divide(drawn)  # it takes numbers from the same stream
             step = []

@@ -38,15 +38,15 @@ def only_noise(form="train_privately"):
     return script(records(2), form, build=wide, loss=lambda net, _: 0 * net.weight.sum())
 
 
-def count_draws(form):
-    """A script in which each person's gradient is 1 in that person's weight, and 0 in all others.
-    Everybody has two records."""
+def count_draws(form, sign=lambda: 1):
+    """A script in which each person's gradient is `sign()` in that person's weight, and 0 in all
+    others. Everybody has two records."""
     numbers = torch.arange(2 * PEOPLE) // 2
     return script(
         TensorDataset(torch.eye(PEOPLE)[numbers]),
         form,
         build=lambda: nn.Linear(PEOPLE, 1, bias=False),
-        loss=lambda net, record: 3 * net(record[0]).sum(),
+        loss=lambda net, record: 3 * sign() * net(record[0]).sum(),
         patients=numbers,
     )
 
@@ -103,6 +103,21 @@ def test_two_ranks_draw_nobody_twice_and_every_attempt_draws_again(
         assert 50 < counts.sum() < 150
         drawn.append(counts.round())
     assert not np.array_equal(*drawn)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("form", FORMS)
+def test_which_rank_computes_a_record_does_not_depend_on_the_others(
+    sharing, monkeypatch, tmp_path, form
+):
+    """If ranks took turns, one more person would change the sign of everybody after them."""
+    federation = sharing(budget=GENEROUS, initial=count_draws(form))
+    remove_noise(monkeypatch)
+    federation.enter(federation.train_task("north"))
+    run_on_two_ranks(count_draws(form, lambda: (-1) ** dist.get_rank()), tmp_path / "store")
+    signs = federation.read_update("north")["weight"].round(3)
+    assert set(signs) == {-1, 1}
+    assert 50 < np.sum(signs[1:] == signs[:-1]) < 150
 
 
 @pytest.mark.processes

@@ -83,7 +83,7 @@ def _take_recipe_steps(trainer: Any, loader: Any) -> Iterator[tuple[torch.Tensor
     """The same for a recipe, which makes the passes itself, some of them over several records."""
     steps = loader.steps
     for _ in range(len(loader)):
-        share = steps.draw()[steps.ranks.rank :: steps.ranks.world]
+        share = steps.divide(steps.draw())[steps.ranks.rank]
         for losses in trainer.add_to_step(steps, share):
             yield losses, False
         steps.finish()

@@ -7,7 +7,6 @@ rank whose share of a step is too small gets a record whose gradient does not co
 step has a pass, and all ranks have equally many; a script may therefore communicate in every pass.
 """
 
-import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -137,11 +136,10 @@ class PrivateLoader:
 
     def _sample_records(self) -> Iterator[int]:
         """The record of each pass; workers of the DataLoader may ask for later ones early."""
-        ranks = self._steps.ranks
+        steps = self._steps
         for _ in range(len(self)):
-            records = self._steps.draw()
-            share = records[ranks.rank :: ranks.world]
-            passes = max(1, math.ceil(len(records) / ranks.world))
+            shares = steps.divide(steps.draw())
+            share, passes = shares[steps.ranks.rank], max(1, *map(len, shares))
             for at in range(passes):
                 self._drawn.append(Pass(counts=at < len(share), last=at + 1 == passes))
                 yield share[at] if at < len(share) else 0

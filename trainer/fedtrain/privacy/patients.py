@@ -1,7 +1,7 @@
 """The patients of a participant, and the records of each patient.
 
-All ranks share one secret random generator, so they draw the same patients without exchanging
-messages, and the loader can divide each draw evenly among them.
+All ranks share one secret random generator, so they draw the same patients, and divide them in the
+same way, without exchanging messages.
 
 Errors name no id and no count, because their text reaches logs and the training's status.
 """
@@ -39,6 +39,7 @@ class Patients:
         self._sizes = np.bincount(numbers, minlength=self.count)
         self._starts = self._sizes.cumsum() - self._sizes
         self._records = numbers.argsort(kind="stable")
+        self._world = ranks.world
         self._stream = randomness.SecretStream(ranks.broadcast(randomness.draw_key()))
 
     def draw(self, rate: float) -> NDArray[np.int64]:
@@ -47,6 +48,17 @@ class Patients:
         starts, sizes = self._starts[drawn], self._sizes[drawn]
         which = self._stream.draw_uniform(len(sizes)) * sizes
         return self._records[starts + np.minimum(which.astype(np.int64), sizes - 1)]
+
+    def divide(self, records: list[int]) -> list[list[int]]:
+        """Give each record to a random rank, whatever the others get; return each rank's records.
+
+        Ranks may round differently, and a crafted model can make a gradient depend on the last bit.
+        If they took turns, one more patient would then change the gradients of all later ones.
+        """
+        if self._world == 1:
+            return [records]
+        chosen = (self._stream.draw_uniform(len(records)) * self._world).astype(np.int64)
+        return [np.compress(chosen == rank, records).tolist() for rank in range(self._world)]
 
 
 def _number_patients(ids: Iterable[Any], records: int) -> tuple[NDArray[np.int64], str]:

@@ -104,6 +104,9 @@ class PlainSteps:
         records: list[int] = next(one for at, one in self._batches if at >= self.taken).tolist()
         return records
 
+    def divide(self, records: list[int]) -> list[list[int]]:
+        return [records[rank :: self.ranks.world] for rank in range(self.ranks.world)]
+
     def begin_pass(self) -> None:
         """Leave the random generators as the round's seed has set them."""
 

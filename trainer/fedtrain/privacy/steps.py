@@ -62,6 +62,10 @@ class PrivateSteps(ABC):
         records: list[int] = self._patients.draw(self._rate).tolist()
         return records
 
+    def divide(self, records: list[int]) -> list[list[int]]:
+        """Each rank's part of the `records` of a step."""
+        return self._patients.divide(records)
+
     def begin_pass(self) -> None:
         """Prepare for a pass over records. Raises ContractError if the model would mix them."""
         self._check_norms()
@@ -79,6 +83,7 @@ class PrivateSteps(ABC):
 
     def finish(self) -> None:
         """End the step, after its last record; collective."""
+        self._check_norms()  # also without a pass, or the refusal would show that someone was drawn
         self._mutations.compare(self.trained)
         for group in self.optimizer.param_groups:
             for parameter in group["params"]:

@@ -58,7 +58,7 @@ def train(
             log(f"vmap cannot run this loss, so each record gets a slower pass of its own: {why}")
 
     gradients = RecordGradients(model, steps.trained, loss, microbatch=microbatch, explain=explain)
-    shares = (steps.draw()[ranks.rank :: ranks.world] for _ in range(steps.planned - steps.taken))
+    shares = (steps.divide(steps.draw())[ranks.rank] for _ in range(steps.planned - steps.taken))
     losses = []
     hidden = steps.hide_output() if isinstance(steps, PrivateSteps) else nullcontext()
     with torch.enable_grad(), warnings.catch_warnings(), hidden:
