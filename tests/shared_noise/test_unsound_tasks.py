@@ -14,6 +14,7 @@ from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.roster import Roster
 from fedtrain.models.factory import create_weights
 from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.task_source import TaskSource
 from fedtrain.privacy import ledger
 from tests.support.privacy.hospital import classify, records, small_model
 from tests.support.privacy.sharing import script
@@ -112,6 +113,36 @@ SCRIPTS = {
 @pytest.mark.parametrize(("given", "reason"), SCRIPTS.values(), ids=SCRIPTS)
 def test_a_script_that_builds_on_its_gradients_sends_nothing(sharing, given, reason):
     assert refuse(sharing(), write_script(**given)) == reason
+
+
+def test_batch_norm_is_also_refused_in_a_step_without_a_pass(sharing):
+    def run():
+        norm = nn.BatchNorm1d(2, affine=False).eval()
+        norm._non_persistent_buffers_set |= set(norm._buffers)  # masks cannot hide buffers
+        model = nn.Sequential(small_model(), norm)
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+        for rnd in rounds(model, optimizer=optimizer):
+            _, _, loader = rnd.private(model, optimizer, records(3), patients=None)
+            model.train()
+            loader.steps.finish()  # all that a recipe does if nobody is drawn
+            rnd.submit(samples=3)
+
+    assert refuse(sharing(initial=run), run) == "ModelUnsupported"
+
+
+@pytest.mark.parametrize("role", [Role.INIT, Role.OPEN, Role.PREPARE])
+def test_a_resident_script_refuses_a_role_that_would_pass_the_limit(sharing, monkeypatch, role):
+    federation = sharing()
+    ledger.set_limit(federation.scratch("north"), 8, 1e-5)
+    plain = {"budget": None, "shared_noise": None}
+    later = federation.train_task("north", attempt=2, role=role, **plain)
+    tasks = [federation.train_task("north"), later]
+    monkeypatch.setattr(TaskSource, "is_resident", True)
+    monkeypatch.setattr(TaskSource, "tasks", lambda _: iter(tasks))
+    with pytest.raises(FedtrainError) as caught:
+        federation.take_part("north", script())
+    assert caught.value.reason == "BadTask"
+    assert not (federation.root / later.output).exists()
 
 
 def two_layers(tie=lambda *_: None):

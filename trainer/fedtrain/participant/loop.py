@@ -13,6 +13,7 @@ from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import MOUNT, ROOT_ENV, TASK_ENV, ParticipantTask, Role
 from fedtrain.distributed import collective
 from fedtrain.distributed.error_sync import SyncedRanks
+from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.models.factory import create_weights, zero_proximal
 from fedtrain.participant import seeds
@@ -119,8 +120,14 @@ def _choose_session(task: ParticipantTask) -> type[Session]:
 
 
 def _pending_tasks(source: TaskSource, ranks: SyncedRanks) -> Iterator[Store]:
-    """Yield the store of each task, unless rank 0 finds that an earlier process has finished it."""
-    for task in source.tasks():
+    """Yield the store of each task, unless rank 0 finds that an earlier process has finished it.
+
+    Raises ContractError (BadTask) for a role that no limit holds back because it reads no records,
+    if this process would train for it, or publish what it has trained as the initial model.
+    """
+    for number, task in enumerate(source.tasks()):
+        if not task.role.traits.runs_script or (number and task.role is Role.INIT):
+            raise ContractError("BadTask", f"this script cannot take on a task to {task.role}")
         store = Store(root=source.root, task=task)
         receipt = ranks.broadcast(store.read_receipt())
         if receipt is None:
