@@ -53,6 +53,8 @@ class RandomFaults:
             changes["evaluation"] = {"baselines": ["Initial", "Alone"]}
         if private:
             changes = {"evaluation": {"evaluator": {"name": "registry"}, "every": 2}}
+        if private and shares_noise and sum(seed.encode()) % 4:
+            changes = {"evaluation": {"baselines": ["Alone"]}, "personalization": {"fineTune": {}}}
         if only_evaluates:
             who = [None, {"by": "north"}, {"evaluator": {"name": "registry"}}, {"every": 2}]
             changes = {"evaluation": self.rng.choice(who)}
@@ -238,6 +240,9 @@ def assert_ended_well(cluster: SimulatedCluster, seed: str) -> None:
     newest = max(set(range(status.round)) - set(abandoned))
     assert (status.phase, last) == ("Succeeded" if last else "Failed", newest), seed
     assert not last or cluster.round(last).status.evaluation, seed
+    if spec.fine_tune is not None and 0 < last == status.round - 1:
+        final = cluster.round(last).status
+        assert len(final.personalization) == len(final.alone) == len(spec.participants), seed
     have_none = {name for name in cluster.ledger if cluster.ledger[name] >= cluster.budget_attempts}
     assert len(spec.participants) - len(have_none) < spec.quorum.minimum, seed
 
