@@ -3,7 +3,7 @@ apiVersion: fedtrain.dev/v1alpha1
 kind: FederatedTraining
 metadata: {name: specialties-shared}
 spec:
-  rounds: 40
+  rounds: 20
   pods: Resident
   model:
     base: {hub: HuggingFaceTB/SmolLM2-135M-Instruct}
@@ -15,18 +15,19 @@ spec:
       columns: {prompt: diagnosis, completion: specialty}
       oneRecordPerPatient: true             # we pretend that each diagnosis is another person's
     systemPrompt: Answer cardiology, dermatology, gastroenterology, neurology, pulmonology or urology.
+    maxLength: 256
   adapters: {rank: 8}
   privacy:
     budget: {epsilon: 8, delta: 0.00001}
     noise: Shared
-    sampleRate: 0.1                         # below the default, so that two cores are enough
+    sampleRate: 0.06                        # as much work as private.yaml, for two cores
     roster: "00000000000000000000000000000000"  # replace with your roster's fingerprint
     keyHolders: [north, south]
   strategy: {name: FedAdam}
   quorum: {minimum: 3}
   evaluation:                               # the participants' own scores would stay with them
     evaluator: {name: registry, data: {claimName: registry}}
-    every: 40
+    every: 20
   participants:
   - name: north
     data: {claimName: north}

@@ -17,7 +17,7 @@ from tests.support.sites.terminals import Terminal
 PAGE = DOCS / "tutorial" / "sites.md"
 SITES = ("north", "south")
 PATIENCE = 900.0
-"""Seconds for one step, in which several processes may load and train a language model."""
+"""Seconds for one step, in which several processes may load an encoder."""
 
 
 def test_the_tutorial_shows_the_file_of_the_example() -> None:
@@ -98,29 +98,26 @@ def test_two_hospitals_check_consent_audit_and_keep_the_model(tmp_path: Path) ->
     ] == []
 
     status = yaml.safe_load((folder / "west" / "status.yaml").read_text())
-    assert (status["phase"], status["progress"]) == ("Succeeded", "2/2")
-    assert 0 < float(status["epsilon"].partition("/")[0]) <= 8
+    assert (status["phase"], status["progress"]) == ("Succeeded", "60/60")
+    assert 0 < float(status["epsilon"].partition("/")[0]) <= 3
     assert not status.get("metrics"), "with a budget, the hospitals keep their scores"
-    for number in (1, 2):
-        record = yaml.safe_load((folder / f"west/rounds/specialties-{number:05d}.yaml").read_text())
+    for number in (1, 60):
+        record = yaml.safe_load((folder / f"west/rounds/triage-{number:05d}.yaml").read_text())
         assert [task["state"] for task in record["status"]["openings"]] == ["Reported"] * 2
-    assert "NormBound" not in reader.transcript
 
     published = folder / "west/exchange" / status["globalModel"]["path"]
     for site in SITES:
-        (kept,) = (folder / site / "results").glob("specialties-*/adapter_model.safetensors")
-        assert read_factors(kept) == read_factors(published)
+        (kept,) = (folder / site / "results").glob("triage-????????/*.safetensors")
+        assert read_tensors(kept) == read_tensors(published)
+    # The untrained model gets 0.57, and north alone 0.68; the noise moves this by about 0.015.
+    assert float(reader.find("classify.py").text.split()[-1]) > 0.65
 
     printed = generalize(reader.transcript)
     assert [line for line in read_output() if generalize(line) not in printed] == []
 
 
-def read_factors(file: Path) -> list[bytes]:
-    """The trained factors of an adapter, whose names differ between fedtrain and PEFT."""
-    factors = [tensor for name, tensor in sorted(load_file(file).items()) if "lora_B" in name]
-    assert factors
-    assert all(tensor.any() for tensor in factors)
-    return [tensor.tobytes() for tensor in factors]
+def read_tensors(file: Path) -> dict[str, bytes]:
+    return {name: tensor.tobytes() for name, tensor in load_file(file).items()}
 
 
 def read_output() -> list[str]:
