@@ -1,6 +1,6 @@
 """Compares shared noise with local noise, training alone, and Opacus on the pooled data.
 
-    python -m benchmarks.shared_noise --data FOLDER     # 40 minutes on two cores, and 10 GiB
+    python -m benchmarks.shared_noise --data FOLDER     # 45 minutes on two cores, and 14 GiB
 
 Banking77 is by Casanueva, Temčinas, Gerz, Henderson and Vulić (PolyAI, 2020), under CC BY 4.0.
 FOLDER has train.csv and test.csv from banking_data/ of
@@ -51,18 +51,19 @@ def measure(banks: Banks, work: Path, picture: Path) -> list[str]:
         best, settings = pooled.tune(banks, epsilon)
         rows.append(format_row(f"Opacus, ε {epsilon:g}: {settings}", alone, best))
         limits.append(mean(best.all_labels))
-        results = federation.train_with_local_noise(epsilon)
-        rows.append(format_row(f"local noise, ε {epsilon:g}", alone, *results))
-        local.append(mean(results[0].all_labels))
-    results = federation.train_plainly()
-    rows.append(format_row("together, no privacy", alone, *results))
+    plain = federation.train_plainly()
+    rows.append(format_row("together, no privacy", alone, plain))
+    for epsilon in EPSILONS:
+        scores = federation.train_with_local_noise(epsilon)
+        rows.append(format_row(f"local noise, ε {epsilon:g}", alone, scores))
+        local.append(mean(scores.all_labels))
 
     curves = {
         "All data in one place (Opacus)": limits,
         "Shared noise": shared,
         "Local noise": local,
     }
-    levels = {"Together, no privacy": results[0], "A bank alone, no privacy": alone}
+    levels = {"Together, no privacy": plain, "A bank alone, no privacy": alone}
     plot.draw(picture, EPSILONS, curves, {k: mean(one.all_labels) for k, one in levels.items()})
     sizes = ", ".join(str(len(own)) for own in banks.rows)
     gaps = ", ".join(f"{100 * gap:.2f}" for gap in map(operator.sub, limits, shared))

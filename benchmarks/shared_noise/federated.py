@@ -1,6 +1,5 @@
 """Trains with `fedtrain run`, and reads the heads that it leaves."""
 
-import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -35,17 +34,16 @@ class Federation:
         outs = [self._run(bank, {"rounds": PLAIN_ROUNDS}, [bank]) for bank in BANKS]
         return self._banks.score([self._read_global(out) for out in outs])
 
-    def train_plainly(self) -> tuple[Scores, Scores]:
-        return self._train("plain", {"rounds": PLAIN_ROUNDS})
+    def train_plainly(self) -> Scores:
+        return self._score_global(self._run("plain", {"rounds": PLAIN_ROUNDS}, BANKS))
 
-    def train_with_local_noise(self, epsilon: float) -> tuple[Scores, Scores]:
+    def train_with_local_noise(self, epsilon: float) -> Scores:
         privacy = {"budget": {"epsilon": epsilon, "delta": DELTA}}
         fields = {"rounds": PLAIN_ROUNDS, "privacy": privacy, "recipe": LOCAL_RECIPE}
-        # Adapt as after shared noise, not with the few large steps above.
-        adapting = {"epochs": 1, "batchSize": 8, "learningRate": 0.001}
-        return self._train(f"local-{epsilon:g}", fields, adapting)
+        return self._score_global(self._run(f"local-{epsilon:g}", fields, BANKS))
 
     def train_with_shared_noise(self, epsilon: float) -> tuple[Scores, Scores]:
+        """The scores of the global model, and those of each bank's adapted model."""
         privacy = {
             "budget": {"epsilon": epsilon, "delta": DELTA},
             "noise": "Shared",
@@ -53,21 +51,16 @@ class Federation:
             "keyHolders": list(self._roster.holders),
         }
         fields = {"rounds": SHARED_ROUNDS, "privacy": privacy, "strategy": {"name": "FedAdam"}}
-        return self._train(f"shared-{epsilon:g}", fields)
-
-    def _train(
-        self, name: str, fields: dict[str, Any], adapting: dict[str, Any] | None = None
-    ) -> tuple[Scores, Scores]:
-        """The scores of the global model, and those of each bank's adapted model."""
-        fine_tune = {"parameters": adapting} if adapting else {}
-        out = self._run(name, fields | {"personalization": {"fineTune": fine_tune}}, BANKS)
+        fields["personalization"] = {"fineTune": {}}
+        out = self._run(f"shared-{epsilon:g}", fields, BANKS)
         adapted = []
         for bank in BANKS:
             (file,) = out.glob(f"scratch/{bank}/*/{bank}/personal/*/model.safetensors")
             adapted.append(self._read_head(file))
-        scores = self._banks.score([self._read_global(out)] * len(BANKS))
-        shutil.rmtree(out)
-        return scores, self._banks.score(adapted)
+        return self._score_global(out), self._banks.score(adapted)
+
+    def _score_global(self, out: Path) -> Scores:
+        return self._banks.score([self._read_global(out)] * len(BANKS))
 
     def _run(self, name: str, fields: dict[str, Any], banks: Sequence[str]) -> Path:
         data = {"files": ["train.csv"], "testFiles": ["test.csv"]}

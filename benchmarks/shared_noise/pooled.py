@@ -11,11 +11,11 @@ from torch.utils.data import DataLoader, TensorDataset
 from benchmarks.shared_noise.banks import BANKS, DELTA, Banks, Scores
 from fedtrain.recipes.text_classification.frozen import FeatureHead
 
-PLANS = ((10, 200), (4, 60), (2, 60), (2, 120))
+PLANS = ((10, 200), (4, 60), (2, 60))
 """The inverse of the sampling rate, and the number of steps."""
 OPTIMIZERS = (
-    *(("Adam", rate) for rate in (0.005, 0.01, 0.02, 0.04)),
-    *(("SGD", rate) for rate in (0.5, 1.0, 2.0, 4.0)),
+    *(("Adam", rate) for rate in (0.01, 0.02, 0.04)),
+    *(("SGD", rate) for rate in (1.0, 2.0, 4.0)),
 )
 
 
