@@ -174,3 +174,11 @@ def test_an_update_with_another_unit_is_left_out_of_the_sum(sharing):
         ("east", "BoundMismatch")
     ]
     assert [one.bound for one in manifest.accepted] == [federation.share.bound] * 3
+
+
+def test_the_manifest_counts_the_bytes_of_the_sealed_updates(sharing):
+    federation, data = sharing(budget=GENEROUS), records(3)
+    federation.run_scripts(lambda name: script(data))
+    sent = [file.stat().st_size for file in federation.root.glob("updates/*/1/1/*.safetensors")]
+    text = (federation.root / federation.model.path / MANIFEST_FILE).read_text()
+    assert (len(sent), Manifest.from_json(text).counters["bytes"]) == (3, sum(sent))

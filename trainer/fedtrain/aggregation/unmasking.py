@@ -108,12 +108,16 @@ class UnmaskingPass(ReducePass):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """The masked sum followed by the opening of each of `holders`, with their expected digests."""
+    """The masked sum followed by the opening of each of `holders`, with their expected digests.
+
+    size: the size of the sum's file in bytes, which is also that of each update.
+    """
 
     schema: Schema
     files: Sequence[Update]
     digests: Sequence[str]
     holders: Candidates
+    size: int
 
 
 def publish_next_model(task: AggregateTask, root: Path, threads: int) -> str:
@@ -144,7 +148,7 @@ def _apply_mean(
     bound, parties = float(sealing["bound"]), int(sealing["parties"])
     scale = bound * parties / (fixed_point.ONE * len(found.members))
     result = _unmask_and_reduce(aggregation, sources, scale, folder)
-    candidates, norm = _list_members(found), math.sqrt(result.squares[0])
+    candidates, norm = _list_members(found, sources.size), math.sqrt(result.squares[0])
     log(f"the unmasked mean has norm {norm:.3g} (strategy.normBound is {bound:g})")
     if norm > TOLERANCE * bound:
         problem = (
@@ -165,7 +169,7 @@ def _apply_gradients(
         message = f"shared noise needs FedAdam or FedYogi, which ignore the sum's scale, not {name}"
         raise ContractError("BadTask", message)
     result = _unmask_and_reduce(aggregation, sources, -found.bound / fixed_point.WRAP, folder)
-    return result.with_sealed(_list_members(found))
+    return result.with_sealed(_list_members(found, sources.size))
 
 
 def _open_sources(aggregation: AggregationRound) -> tuple[UpdateSet, Sources]:
@@ -199,6 +203,7 @@ def _open_sources(aggregation: AggregationRound) -> tuple[UpdateSet, Sources]:
         files=[Update(0, total, offsets), *(files[one.candidate] for one in holders.accepted)],
         digests=[found.total, *(one.digest for one in holders.accepted)],
         holders=holders,
+        size=os.fstat(total).st_size,
     )
 
 
@@ -259,14 +264,14 @@ def _check_openings(holders: Candidates) -> None:
         raise VerdictsError("OpeningInvalid", message, verdicts.to_result({}, ()))
 
 
-def _list_members(found: UpdateSet) -> Candidates:
+def _list_members(found: UpdateSet, size: int) -> Candidates:
     attempts = tuple((member.participant, member.attempt) for member in found.members)
     claims = {
         number: Claim(
             candidate=number,
             samples=member.samples,
             digest=member.digest,
-            size=0,
+            size=size,
             epsilon=member.epsilon,
             signed={
                 "seeds": seeds_digest(member.seeds),
