@@ -205,6 +205,15 @@ def test_a_first_round_under_way_has_no_values_without_a_measurement() -> None:
     assert "why-not" not in {given.get("id") for _, given in found.elements}
 
 
+def test_a_private_training_says_where_its_metrics_are() -> None:
+    people = [{"name": name, "scratch": {"claimName": name}} for name in ("north", "south")]
+    spec = {"privacy": {"budget": {"epsilon": 3, "delta": 1e-5}}, "participants": people}
+    record = a_round(1, accepted("north", metrics={}), accepted("south", metrics={}), metrics={})
+    words = read(a_training(phase="Succeeded", round=1, spec=spec), [record]).words
+    assert words.count("With a privacy budget, metrics stay") == 2
+    assert "evaluated yet" not in words
+
+
 @pytest.mark.parametrize("phase", ["Failed", "Suspended", "Blocked"])
 def test_a_training_that_does_not_continue_has_the_reason_at_the_top(phase: str) -> None:
     said = a_training(phase=phase, reason="QuorumMissed", message="0 updates of the 2")

@@ -4,6 +4,7 @@ from collections.abc import Container, Iterator, Sequence
 from html import escape
 
 from fedoperator.api.round import FederatedRound
+from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import format_bytes, format_ranges
 from fedoperator.report import baselines_table, curves, dropouts, markup, scores_table, timing
 from fedoperator.report.curves import Curve, ParticipantValue
@@ -14,10 +15,18 @@ _MAX_COLUMNS = 8
 """With more participants than this, a table shows only the minimum and maximum."""
 
 
+def explain_private_metrics(spec: TrainingSpec) -> str | None:
+    """Why the training will never have metrics, if its privacy budget is the reason."""
+    if spec.budget is None or spec.evaluator is not None:
+        return None
+    return "With a privacy budget, metrics stay on the participants' scratch volumes."
+
+
 def render_metrics(figures: ReportData) -> str:
     """The plots of all metrics as HTML."""
     if not figures.curves:
-        return markup.note("No metrics have been reported yet.")
+        why = explain_private_metrics(figures.training.spec)
+        return markup.note(why or "No metrics have been reported yet.")
     plots = "\n".join(_plot(one, figures.trained) for one in figures.curves)
     left_out = figures.omitted_metrics
     more = f"Showing the first {curves.MAX_METRICS} metrics; {left_out} more are omitted."

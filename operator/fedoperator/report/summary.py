@@ -7,7 +7,7 @@ from fedoperator.api.privacy import Budget
 from fedoperator.api.training import Training
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
-from fedoperator.report import markup
+from fedoperator.report import markup, sections
 from fedoperator.report.markup import Code, Exact
 from fedoperator.report.page_data import ReportData
 from fedoperator.rounds import evaluation_only, round_warnings
@@ -92,7 +92,8 @@ def _progress(training: Training) -> str:
 def _metrics(figures: ReportData) -> str:
     status = figures.training.status
     if not status.metrics:
-        return "No global model has been evaluated yet."
+        why = sections.explain_private_metrics(figures.training.spec)
+        return escape(why or "No global model has been evaluated yet.")
     parts, totals = [], Totals.from_training(figures.training)
     for name in sorted(status.metrics, key=lambda name: (name != figures.score, name)):
         text = f"{escape(name)} <b>{markup.cell(Exact(status.metrics[name]))}</b>"
