@@ -101,6 +101,7 @@ def test_an_adapted_model_does_not_inherit_the_guarantee(site, tmp_path):
     card = (tmp_path / "out" / "README.md").read_text()
     assert "this model is not private" in card
     assert "| Differential privacy | none |" in card
+    assert "| Digest of the fine-tuned model |" in card
 
 
 def test_a_trainer_may_not_report_its_losses_elsewhere(monkeypatch, tmp_path):

@@ -165,7 +165,7 @@ def render_card(
         "Participants": ", ".join(sorted(manifest.get("last_accepted", {}))) or None,
         "Differential privacy": _qualify(own),
         "Starting model": _KNOWN_START if earlier else _UNKNOWN_START,
-        "Digest of the global model": manifest["digest"],
+        f"Digest of the {'fine-tuned' if is_fine_tuned else 'global'} model": manifest["digest"],
     }
     if origin is not None:
         for metric, value in sorted(origin.metrics.items()):
