@@ -62,7 +62,7 @@ def test_a_roster_without_colluders_has_the_released_fields(capfd):
 @pytest.mark.parametrize(
     ("flags", "says"),
     [
-        (["--colluders=1"], "needs 2 key holders, not 0"),
+        (["--colluders=1"], "needs 2 key holders, not 0; name two with --holders A,B"),
         (["--holders=north,south,west", "--colluders=1"], "needs 2 key holders, not 3"),
         ([HOLDERS, "--colluders=0"], "colluders: 0 is out of range"),
         ([HOLDERS, "--colluders=5"], "colluders: 5 is out of range"),

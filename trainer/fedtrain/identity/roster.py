@@ -120,7 +120,8 @@ class Roster:
         if self.version != SHARED_NOISE_VERSION:
             raise RosterInvalid(f"version: colluders need {SHARED_NOISE_VERSION}")
         if len(self.holders) != 2:
-            raise RosterInvalid(f"shared noise needs 2 key holders, not {len(self.holders)}")
+            problem = f"shared noise needs 2 key holders, not {len(self.holders)}"
+            raise RosterInvalid(f"{problem}; name two with --holders A,B")
         if self.minimum > len(self.keys):
             raise RosterInvalid(f"minimum: {self.minimum} is more than {len(self.keys)} members")
         if type(self.colluders) is not int or not 1 <= self.colluders < self.minimum:
