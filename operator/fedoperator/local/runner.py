@@ -13,7 +13,7 @@ from typing import Any
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
-from fedoperator.local import base_model, console, site_wait, validation
+from fedoperator.local import base_model, console, rosters, site_wait, validation
 from fedoperator.local.console import Console
 from fedoperator.local.participant_edits import ParticipantWatcher
 from fedoperator.local.site_keys import SiteKeyWatcher
@@ -77,7 +77,8 @@ def run(options: RunOptions) -> int:
     with folder.lock():
         training = validation.validate_training(options.document, folder.read_training())
         local_spec = site_offers.without_sites(training.spec) if options.gateway else training.spec
-        if problems := list(machine.find_problems(local_spec)):
+        problems = list(machine.find_problems(local_spec))
+        if problems := problems + rosters.find_problems(local_spec, options.secrets):
             raise UsageError("\n".join(problems))
         gateway = GatewayProcess(folder, options.gateway, keys) if options.gateway else None
         if training.spec.model.hub is not None and not training.status.terminal:

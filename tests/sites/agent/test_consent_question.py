@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from fedoperator.api import recipe
 from fedoperator.resources.site_notices import TrainingNotice
 from fedoperator.resources.site_protocol import Offer
+from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.sites.agent.consent import layout, prompt
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.consent_check import Consent
-from fedoperator.sites.roster_terms import RosterTerms
 from fedtrain.contract import Role
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer

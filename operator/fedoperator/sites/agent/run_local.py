@@ -12,6 +12,7 @@ from fedoperator.api.base import parse_duration
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
+from fedoperator.runtime.roster_terms import ROSTER_FILE, RosterTerms
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites import keys
@@ -28,7 +29,6 @@ from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.transfers import Transfers
-from fedoperator.sites.roster_terms import ROSTER_FILE, RosterTerms
 from fedtrain import contract
 
 

@@ -8,7 +8,8 @@ from fedoperator.api.consent import PLURAL, ConsentSpec, RequestContext
 from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.common.errors import UsageError
-from fedoperator.sites import consent_check, roster_terms
+from fedoperator.runtime import roster_terms
+from fedoperator.sites import consent_check
 from fedoperator.sites.consent_check import Consent
 
 

@@ -21,6 +21,7 @@ from fedoperator.common.formatting import format_bytes, format_duration, plurali
 from fedoperator.forecast import estimate, transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
+from fedoperator.runtime import roster_terms
 from fedtrain.contract import Role
 
 DESCRIPTION = """\
@@ -124,7 +125,10 @@ def run(options: argparse.Namespace) -> int:
     training = Training(
         name=name, namespace=namespace or "default", uid="00000000", generation=1, spec=spec
     )
-    missing = [*capacity.check_exchange_size(training, needs), *privacy.check_roster(spec, roster)]
+    missing = [
+        *capacity.check_exchange_size(training, needs),
+        *roster_terms.check_roster(spec, roster),
+    ]
     remarks = cluster_fields.describe_missing(document)
     if for_cluster:
         from fedoperator.client.kube import KubeClient

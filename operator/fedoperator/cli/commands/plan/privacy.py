@@ -11,8 +11,8 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.rounds import selection, workloads
-from fedoperator.sites import roster_terms
-from fedoperator.sites.roster_terms import RosterTerms
+from fedoperator.runtime import roster_terms
+from fedoperator.runtime.roster_terms import RosterTerms
 from fedtrain.privacy import accounting, shares, totals
 
 _INDENT = " " * 12
@@ -97,16 +97,6 @@ def read_roster(spec: TrainingSpec, file: Path | None) -> RosterTerms | None:
         where = f"{odd[0]!r:.50} is in only one of {file} and spec.participants"
         raise UsageError(f"--roster: {where}; they must list the same participants")
     return terms
-
-
-def check_roster(spec: TrainingSpec, terms: RosterTerms | None) -> Iterator[str]:
-    """The settings for which the participants would refuse their tasks."""
-    if terms is None or not spec.shares_noise:
-        return
-    if spec.quorum.minimum < terms.minimum:
-        yield f"spec.quorum.minimum is below the roster's minimum; use {terms.minimum}"
-    if tuple(spec.key_holders) != terms.holders:
-        yield f"spec.privacy.keyHolders differs from the roster; use [{', '.join(terms.holders)}]"
 
 
 def compare_noise(spec: TrainingSpec, terms: RosterTerms | None) -> Comparison | None:

@@ -23,6 +23,7 @@ from fedoperator.api.consent import (
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import person, prompt, request_text, shared_noise, yaml_file
@@ -32,7 +33,6 @@ from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
 from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
 from fedoperator.sites.recipe_command import check_answers, find_person
-from fedoperator.sites.roster_terms import RosterTerms
 from fedtrain.contract import DATA_ENV, is_disk_full
 
 EDIT_GRACE = 2.0

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from fedoperator.api.consent import Permissions, RequestContext, SharedNoise
 from fedoperator.api.privacy import Budget
 from fedoperator.common.formatting import pluralize
+from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.sites.agent.consent.layout import Row
-from fedoperator.sites.roster_terms import RosterTerms
 from fedtrain.contract import BudgetSettings, ParticipantTask, Role
 from fedtrain.privacy import shares, totals
 

@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 
 from fedoperator.rounds.observed import Problem
-from fedoperator.sites import roster_terms
+from fedoperator.runtime import roster_terms
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.agent.ledger import charges, location
 from fedoperator.sites.agent.ledger.location import Location

@@ -1,11 +1,13 @@
-"""Reads the terms of a site's own roster, without the SDK's cryptography, which agents may lack."""
+"""Reads the terms of an accepted roster, without the SDK's cryptography, which agents may lack."""
 
 import hashlib
 import json
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Self
 
 from fedoperator.api.consent import RequestContext
+from fedoperator.api.training import TrainingSpec
 
 ROSTER_FILE = "roster.json"
 """Name of the roster in an identity's folder or Secret."""
@@ -51,3 +53,13 @@ def read_terms(text: bytes, fingerprint: str) -> RosterTerms | None:
         return RosterTerms.from_json(text)
     except (ValueError, TypeError, KeyError, AttributeError):
         return None
+
+
+def check_roster(spec: TrainingSpec, terms: RosterTerms | None) -> Iterator[str]:
+    """The settings for which the participants would refuse their tasks."""
+    if terms is None or not spec.shares_noise:
+        return
+    if spec.quorum.minimum < terms.minimum:
+        yield f"spec.quorum.minimum is below the roster's minimum; use {terms.minimum}"
+    if tuple(spec.key_holders) != terms.holders:
+        yield f"spec.privacy.keyHolders differs from the roster; use [{', '.join(terms.holders)}]"
