@@ -21,7 +21,7 @@ def draw(
     axes = figure.subplots()
     for name, level in levels.items():
         axes.axhline(level, color="#8c959f", linestyle=":", linewidth=1.2)
-        axes.annotate(f"{name}: {level:.2f}", (0.8, level + 0.006), color="#57606a", fontsize=9)
+        axes.annotate(f"{name}: {level:.2f}", (1.5, level + 0.006), color="#57606a", fontsize=9)
     for (name, values), color, offset in zip(curves.items(), _COLORS, _OFFSETS, strict=True):
         is_limit = offset > 0
         axes.plot(epsilons, values, "--" if is_limit else "o-", color=color, label=name)
@@ -30,7 +30,7 @@ def draw(
             axes.annotate(f"{value:.2f}", (epsilon, value), color=color, **place)
     axes.set(xscale="log", xlim=(0.78, 10), xlabel="ε for each person (smaller is more private)")
     axes.set(ylabel="Accuracy on 77 intents", title="Ten banks train one classifier (Banking77)")
-    axes.set_ylim(top=0.97)
+    axes.set_ylim(min(levels.values()) - 0.12, 0.96)
     axes.set_xticks(epsilons, [f"{epsilon:g}" for epsilon in epsilons])
     axes.minorticks_off()
     axes.spines[["top", "right"]].set_visible(False)
