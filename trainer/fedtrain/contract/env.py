@@ -67,6 +67,9 @@ CARRIER_ENV = "FEDTRAIN_CARRIER"
 HANG_ENV = "FEDTRAIN_HANG_TIMEOUT"
 """Seconds without a training step before `fedtrain.launch` treats a rank as hung; none if unset."""
 
+GPUS_ENV = "FEDTRAIN_GPUS"
+"""Number of GPUs that this pod, or this node of `fedtrain run`, was given; unset without any."""
+
 FLUSH_ENV = "FEDTRAIN_FLUSH"
 """Whether participants flush an update to disk before they report it. `fedtrain run` sets it to 0,
 because one machine runs the whole training; otherwise it is unset."""
