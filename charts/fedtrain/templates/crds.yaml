@@ -2706,8 +2706,13 @@ spec:
                     type: integer
                   gradientCheckpointing:
                     default: false
-                    description: Whether to save memory by computing activations twice.
+                    description: Whether to save memory by computing activations twice on a CPU too.
+                      On a GPU, the recipe does that unless you set keepActivations.
                     type: boolean
+                  keepActivations:
+                    type: boolean
+                    description: Whether to switch gradient checkpointing off on a GPU, which makes
+                      a step faster but takes several times the memory.
                   packing:
                     default: false
                     description: Whether to join the records of a step instead of padding them, which
@@ -2862,6 +2867,9 @@ spec:
                   message: trains only a head, so gradientCheckpointing would have no effect; remove
                     one of them
                   rule: '!has(self.freezeBase) || !self.freezeBase || !self.gradientCheckpointing'
+                - fieldPath: .keepActivations
+                  message: switches gradientCheckpointing off; remove one of them
+                  rule: '!has(self.keepActivations) || !self.keepActivations || !self.gradientCheckpointing'
                 - message: steps and epochs are mutually exclusive; remove one
                   rule: '!has(self.steps) || !has(self.epochs)'
                 - fieldPath: .duration

@@ -145,6 +145,13 @@ class Recipe(Model):
         *map(_apply_to_shared_columns, list_column_rules("self.name", "self.data.columns")),
         *map(_refuse_with_frozen_base, ("fsdp", "gradientCheckpointing")),
         Rule(
+            field="keepActivations",
+            cel="!has(self.keepActivations) || !self.keepActivations || "
+            "!self.gradientCheckpointing",
+            check=lambda recipe: not (recipe.keep_activations and recipe.gradient_checkpointing),
+            message="switches gradientCheckpointing off; remove one of them",
+        ),
+        Rule(
             cel="!has(self.steps) || !has(self.epochs)",
             check=lambda recipe: recipe.steps is None or recipe.epochs is None,
             message="steps and epochs are mutually exclusive; remove one",
@@ -218,7 +225,12 @@ class Recipe(Model):
     """Number of tokens at which a record is truncated."""
 
     gradient_checkpointing: bool = False
-    """Whether to save memory by computing activations twice."""
+    """Whether to save memory by computing activations twice on a CPU too. On a GPU, the recipe
+    does that unless you set keepActivations."""
+
+    keep_activations: bool | None = None
+    """Whether to switch gradient checkpointing off on a GPU, which makes a step faster but takes
+    several times the memory."""
 
     packing: bool = False
     """Whether to join the records of a step instead of padding them, which is faster if their

@@ -118,6 +118,7 @@ RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
     "labelMap": RecipeOption("--label-map", "map"),
     "multiLabel": RecipeOption("--multi-label", "flag"),
     "freezeBase": RecipeOption("--freeze-base", "flag"),
+    "keepActivations": RecipeOption("--keep-activations", "flag"),
 }
 """The settings that travel as arguments. All others are parameters."""
 
@@ -226,6 +227,7 @@ _SHARED_SETTINGS: Mapping[str, Any] = {
     "warmup": 0.0,
     "maxLength": 1024,
     "gradientCheckpointing": False,
+    "keepActivations": False,
     "fsdp": False,
     "loraAlpha": None,
     "targetModules": None,

@@ -243,6 +243,11 @@ OF_RECIPES = (
         for setting in ("fsdp", "gradientCheckpointing")
     ),
     Mistake(
+        "checkpointing that is switched both on and off",
+        with_recipe(gradientCheckpointing=True, keepActivations=True),
+        ("spec.recipe.keepActivations: switches gradientCheckpointing off; remove one of them",),
+    ),
+    Mistake(
         "LoRA's settings without adapters",
         with_recipe(loraAlpha=8),
         (

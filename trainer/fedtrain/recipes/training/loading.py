@@ -48,8 +48,6 @@ def load_pretrained(
         )
         tokenizer = AutoTokenizer.from_pretrained(folder, **NO_CODE)
     _keep_4bit_layout(model)
-    if tuning.gradient_checkpointing:
-        _enable_checkpointing(model)
     mismatched = (name for name, *_ in report["mismatched_keys"])
     return model, tokenizer, {*report["missing_keys"], *mismatched}
 
@@ -96,15 +94,6 @@ def _keep_4bit_layout(model: Any) -> None:
     for module in model.modules():
         if hasattr(module, "support_avx512bf16_for_cpu"):
             module.support_avx512bf16_for_cpu = False
-
-
-def _enable_checkpointing(model: Any) -> None:
-    if not model.supports_gradient_checkpointing:
-        message = f"gradientCheckpointing: {type(model).__name__} does not support it; remove it"
-        raise ContractError("BadParameter", message)
-    # Older versions of Transformers have only the second name, which newer ones deprecate.
-    enable = getattr(model, "activation_checkpointing_enable", None)
-    (enable or model.gradient_checkpointing_enable)({"use_reentrant": False})
 
 
 def unsupported_error(problem: str, kind: str) -> ContractError:

@@ -11,6 +11,7 @@ import torch
 from numpy.typing import NDArray
 
 from fedtrain.recipes.data import DataOptions, Encoder, TokenDataset
+from fedtrain.recipes.training.activations import configure_checkpointing
 from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.settings import Tuning
@@ -47,6 +48,11 @@ class Recipe(ABC):
     ) -> None:
         self.args = args
         self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
+        configure_checkpointing(
+            self.model,
+            required=tuning.gradient_checkpointing,
+            keep_activations=args.keep_activations,
+        )
 
     @property
     def needs_trained_head(self) -> bool:
