@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import ConfigDict, Field
 
+from fedoperator.api import accelerators
 from fedoperator.api.base import (
     ATOMIC,
     KEYED_BY_NAME,
@@ -305,6 +306,10 @@ class TrainerFields(Model):
     ) = None
     """Volumes to mount in addition to those that fedtrain mounts itself."""
 
+    @property
+    def limits(self) -> accelerators.Limits:
+        return (self.resources.limits if self.resources else None) or {}
+
 
 class Trainer(TrainerFields):
     """The trainer of every participant, except for fields that the participant overrides."""
@@ -330,15 +335,10 @@ def processes_per_node(trainer: TrainerFields) -> int:
 
 
 def count_accelerators(trainer: TrainerFields) -> int:
-    """Number of accelerators in each pod: the count of the extended resource named in limits, or 0.
+    """Number of accelerators of any kind in the limits of each pod, or 0."""
+    return accelerators.count_accelerators(trainer.limits)
 
-    An extended resource has a domain outside kubernetes.io. If limits name several extended
-    resources, such as a GPU and an RDMA device, the first by name with a count above 1 decides.
-    """
-    limits = (trainer.resources.limits if trainer.resources else None) or {}
-    counts = [
-        int(count)
-        for name, count in sorted(limits.items())
-        if "/" in name and "kubernetes.io/" not in name and str(count).isdigit()
-    ]
-    return next((count for count in counts if count > 1), max(counts, default=0))
+
+def count_gpus(trainer: TrainerFields) -> int:
+    """Number of GPUs in the limits of each pod that torch.cuda should show, or 0."""
+    return accelerators.count_gpus(trainer.limits)

@@ -12,7 +12,7 @@ from fedoperator.api import training as training_api
 from fedoperator.api.base import parse_duration
 from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.api.scheduling import QUEUE_LABEL
-from fedoperator.api.trainer import TrainerFields
+from fedoperator.api.trainer import TrainerFields, count_gpus
 from fedoperator.api.training import Training
 from fedoperator.resources import network_policies, volumes
 from fedoperator.resources.labels import (
@@ -488,6 +488,10 @@ def _container_env(workload: Workload) -> list[Object]:
         service = f"{workload.service}.{training.namespace}.svc"
         own["PET_MASTER_ADDR"] = f"{workload.name}-0.{service}"
         own["PET_MASTER_PORT"] = str(RENDEZVOUS_PORT)
+        # Some clusters advertise shares of one GPU as nvidia.com/gpu. A pod with several of them
+        # may see a single device, which is enough if it has a single rank.
+        if gpus := min(count_gpus(workload.trainer), workload.processes_per_node):
+            own[contract.GPUS_ENV] = str(gpus)
     # Escape each $, or Kubernetes would expand $(NAME), even within the user's parameters.
     variables: list[Object] = [
         {"name": name, "value": value.replace("$", "$$")} for name, value in own.items()

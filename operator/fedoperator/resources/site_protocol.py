@@ -13,11 +13,12 @@ from typing import Any, Self
 
 import pydantic
 
+from fedoperator.api.accelerators import count_ranks_before_0_3
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, UID_PATTERN, parse_duration
 from fedoperator.api.consent import HubBaseModel
 from fedoperator.api.privacy import Budget
 from fedoperator.api.site import SENT_TRAINER_FIELDS
-from fedoperator.api.trainer import TrainerFields
+from fedoperator.api.trainer import TrainerFields, processes_per_node
 from fedoperator.rounds.observed import DOWNLOADING, UPLOADING, AttemptKey
 from fedoperator.rounds.workloads import Workload, workload_name
 from fedtrain import contract
@@ -85,6 +86,8 @@ class Offer:
         assert trainer is not None
         given = {name: getattr(trainer, name) for name in SENT_TRAINER_FIELDS}
         kept = TrainerFields(**{name: value for name, value in given.items() if value is not None})
+        if (ranks := processes_per_node(kept)) != count_ranks_before_0_3(kept.limits):
+            kept = kept.replace(processes_per_node=ranks)
         spec, offer = workload.training.spec, cls(task=task, trainer=kept)
         if spec.pods == "Resident":
             limit = spec.idle_timeout
@@ -159,6 +162,7 @@ class Offer:
         task = _validate_types(task)
         _check_task(task)
         _check_trainer(trainer)
+        trainer = _keep_older_ranks(trainer)
         if base is not None and task.base != base.digest:
             raise InvalidOffer("base: the task has another digest than the base model")
         needs_copy = base is None and (task.base is not None or bool(document.get("needsCopy")))
@@ -173,6 +177,15 @@ def input_path(task: ParticipantTask) -> str | None:
     if task.role is Role.OPEN and task.sealing is not None:
         return str(task.sealing["gathered"])
     return None if task.model is None else task.model.path
+
+
+def _keep_older_ranks(trainer: TrainerFields) -> TrainerFields:
+    """Start no more ranks than a coordinator before 0.3.0 means by an offer that names no number,
+    because its owner has consented to that many. Later coordinators name it if it differs."""
+    older = count_ranks_before_0_3(trainer.limits)
+    if trainer.processes_per_node is None and older < processes_per_node(trainer):
+        return trainer.replace(processes_per_node=older)
+    return trainer
 
 
 def _read_idle_timeout(resident: object) -> int | None:

@@ -13,7 +13,7 @@ from typing import Any, Self, get_args
 
 import pydantic
 
-from fedoperator.api import API_VERSION, openapi
+from fedoperator.api import API_VERSION, accelerators, openapi
 from fedoperator.api.consent import (
     KIND,
     REFUSALS_LIMIT,
@@ -358,9 +358,10 @@ def _check_resources(allowed: TaskLimits, requested: TaskLimits) -> Iterator[str
 
 
 def _count_ranks(most: TaskLimits) -> int:
-    limits = Resources(limits=most.resources)
-    return processes_per_node(
-        TrainerFields(processes_per_node=most.processes_per_node, resources=limits)
+    """The ranks that limits allow. An older consent without a number keeps what it has allowed."""
+    return most.processes_per_node or max(
+        accelerators.count_accelerators(most.resources),
+        accelerators.count_ranks_before_0_3(most.resources),
     )
 
 

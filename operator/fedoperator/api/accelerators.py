@@ -1,0 +1,88 @@
+"""Tells accelerators from a pod's other extended resources, such as GPU memory or network devices.
+
+Kubernetes does not say what an extended resource is, so this module goes by the names under which
+the vendors' device plugins advertise them. Every function takes the limits of one pod.
+"""
+
+import re
+from collections.abc import Mapping
+
+from fedoperator.api.field_types import parse_quantity
+
+Limits = Mapping[str, str | int]
+
+_WHOLE_GPUS = re.compile(r"(nvidia|amd)\.com/gpu")
+"""GPUs of which torch.cuda shows each as a device. Its ROCm build does so for AMD."""
+
+_GPU_SHARES = re.compile(r"nvidia\.com/(gpu\.shared|mig-.+)")
+"""Time-sliced replicas and MIG slices, several of which may appear as a single device."""
+
+_OTHER_ACCELERATORS = re.compile(
+    r"amd\.com/[sdtqc]px_nps\d"
+    r"|volcano\.sh/vgpu-number"
+    r"|gpu\.intel\.com/(i915|xe)"
+    r"|habana\.ai/gaudi"
+    r"|google\.com/tpu|cloud-tpus\.google\.com/(preemptible-)?v\d.*"
+    r"|aws\.amazon\.com/neuron(core|device)?"
+    r"|huawei\.com/(npu|Ascend\d+[A-Z]?\d?)"
+    r"|cambricon\.com/v?mlu"
+    r"|hygon\.com/dcu(num)?"
+    r"|(mthreads\.com|metax-tech\.com|iluvatar\.(ai|com))/v?gpu"
+)
+
+_NO_ACCELERATORS = re.compile(
+    # Network devices.
+    r"rdma|sriov|roce(?!ss)|infiniband|mlnx|mellanox|hostdev|/efa$|^networking\.gke\.io"
+    # Amounts of an accelerator's memory or compute time, as in HAMi and Volcano.
+    r"|mem(ory)?(-percentage|-ratio|\.max)?$|(gpu-?|dcu|milli)cores?$|^nvidia\.com/priority$"
+)
+
+
+def count_accelerators(limits: Limits) -> int:
+    """Number of accelerators of a pod, or 0. Without a known one, `find_guessed` decides."""
+    for kind in (_WHOLE_GPUS, _GPU_SHARES, _OTHER_ACCELERATORS):
+        if counts := _select(limits, kind):
+            return max(counts.values())
+    guessed = find_guessed(limits)
+    return 0 if guessed is None else _list_extended(limits)[guessed]
+
+
+def count_gpus(limits: Limits) -> int:
+    """Number of devices that torch.cuda should show. Any number of shares counts as one."""
+    shares = 1 if _select(limits, _GPU_SHARES) else 0
+    return max(_select(limits, _WHOLE_GPUS).values(), default=shares)
+
+
+def find_guessed(limits: Limits) -> str | None:
+    """The unknown resource that is taken for an accelerator, if the limits name no known one: the
+    first by name with a count above 1, or else the first."""
+    if any(_select(limits, kind) for kind in (_WHOLE_GPUS, _GPU_SHARES, _OTHER_ACCELERATORS)):
+        return None
+    counts = _list_extended(limits)
+    unknown = [name for name in counts if not _NO_ACCELERATORS.search(name)]
+    return next((name for name in unknown if counts[name] > 1), next(iter(unknown), None))
+
+
+def count_ranks_before_0_3(limits: Limits) -> int:
+    """The default number of ranks in versions before 0.3.0, which took any extended resource for an
+    accelerator. Their agents and consents still count this way."""
+    counts = (
+        int(count)
+        for name, count in sorted(limits.items())
+        if _is_extended(name) and str(count).isdecimal()
+    )
+    return next((count for count in counts if count > 1), 1)
+
+
+def _select(limits: Limits, kind: re.Pattern[str]) -> dict[str, int]:
+    return {name: count for name, count in _list_extended(limits).items() if kind.fullmatch(name)}
+
+
+def _list_extended(limits: Limits) -> dict[str, int]:
+    """The extended resources of which the pod gets at least one, sorted by name."""
+    counts = {name: int(parse_quantity(limits[name])) for name in sorted(limits)}
+    return {name: count for name, count in counts.items() if count > 0 and _is_extended(name)}
+
+
+def _is_extended(name: str) -> bool:
+    return "/" in name and "kubernetes.io/" not in name
