@@ -7,8 +7,8 @@
 #
 # `make images` gives them the labels of a release.
 #
-# Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do (for the
-# controller also apt, which brings the compiler of a stage that is left behind). Everything lies in
+# Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do. The controller
+# also needs apt, and without it the trainer has only the base's C compiler. Everything is in
 # one virtual environment, so `python` and `torchrun` mean the same on each of them. What is large
 # and seldom changes comes first, our own code last: a change of it moves less than a megabyte.
 ARG BASE=python:3.11-slim-bookworm
@@ -82,6 +82,23 @@ FROM common AS torch
 COPY requirements/trainer.txt /opt/fedtrain/
 RUN python3 -m venv /opt/fedtrain \
  && pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/trainer.txt
+# On a GPU, Triton compiles a Python extension before its first kernel. The official Python images
+# have the headers for that, whereas Debian's Python has them in a package. NCCL loads the verbs
+# libraries for InfiniBand and RoCE, and falls back to TCP without them.
+RUN if command -v apt-get; then \
+      include=$(python -c 'import sysconfig; print(sysconfig.get_path("include"))') \
+   && headers=$(test -f "$include/Python.h" || echo "lib$(basename "$include")-dev") \
+   && apt-get update -q \
+   && apt-get install -q -y --no-install-recommends \
+        gcc libc6-dev $headers libibverbs1 ibverbs-providers librdmacm1 \
+   && rm -r /var/lib/apt/lists/*; \
+    fi
+# GKE mounts the driver in /usr/local/nvidia, and leaves the search paths to the image. Unlike
+# NVIDIA's images, this one does not set NVIDIA_VISIBLE_DEVICES=all, which would show all GPUs of a
+# node to a pod that has asked for none.
+ENV PATH=$PATH:/usr/local/nvidia/bin \
+    LD_LIBRARY_PATH=${LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}/usr/local/nvidia/lib64 \
+    NVIDIA_DRIVER_CAPABILITIES=compute,utility
 
 
 # The trainer with all that spec.recipe needs. It does not start FROM trainer, because every change
