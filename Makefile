@@ -82,7 +82,9 @@ demo: ## Start a real cluster here, install the chart, and run the first example
 
 # Each worker has one thread, and runs whole files, whose tests share fixtures.
 TEST = $(RUN) OMP_NUM_THREADS=1 pytest -q --dist loadfile --no-loadscope-reorder
-ALONE = not apiserver and not cluster and not release
+TEST_GPU = $(RUN) OMP_NUM_THREADS=1 python -m devcluster.simulated_gpu --unless-real --count 2 \
+	pytest -q --dist loadfile -n 2
+ALONE = not apiserver and not cluster and not release and not gpu
 
 # The compiled kernel for sums and codecs; without a C compiler, numpy does its work.
 KERNEL = trainer/fedtrain/kernel/libkernel.so
@@ -114,8 +116,13 @@ FORKING = tests/aggregation tests/files tests/hub
 test: tools check ## The tests for every change, on a real API server and a real cluster too
 	$(TEST) -n 2 -m "(thorough or processes) and $(ALONE)" $(FORKING)
 	$(TEST) -n 3 -m "(thorough or processes) and $(ALONE)" $(addprefix --ignore=,$(FORKING))
+	$(TEST_GPU) -m "gpu and not release"
 	$(TEST) -n 3 -m "apiserver and not cluster and not release"
 	$(TEST) -n 3 -m "cluster and not release"
+
+.PHONY: test-gpu
+test-gpu: $(KERNEL) ## The GPU tests, on this machine's GPUs or else on simulated ones: minutes
+	$(TEST_GPU) -m "gpu and not release"
 
 # On two cores each part takes up to an hour, without building its tools.
 RELEASE_PARTS = tests cluster lowest newest older newer
@@ -130,7 +137,8 @@ test-release: ## The tests that `make test` leaves out, and other versions of de
 	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
 test-release-tests: tools proxies $(KERNEL)
 	$(TEST) -n 2 -m "release and not cluster" $(FORKING)
-	$(TEST) -n 2 -m "release and not cluster" $(addprefix --ignore=,$(FORKING) $(GANG))
+	$(TEST) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
+	$(TEST_GPU) -m gpu
 test-release-cluster: tools
 	$(TEST) -n 2 -m "release and cluster"
 # Warnings that old packages cause in each other: torch 2.9, matplotlib 3.9 and peft 0.18.

@@ -17,6 +17,7 @@ import pytest
 # Before the first import of the helpers, so that their failed asserts show the values too.
 pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
+from devcluster import simulated_gpu  # noqa: E402
 from tests.support.kubectl import ROOT, Kubectl, installed  # noqa: E402
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) 
     if not collection_path.match("test_*.py"):
         return None
     chosen = config.option.markexpr
-    wanted = re.findall(r"(?<!not )\b(thorough|processes|apiserver|cluster)\b", chosen)
+    wanted = re.findall(r"(?<!not )\b(thorough|processes|apiserver|cluster|gpu)\b", chosen)
     text = collection_path.read_text()
     whole = re.search(r"^pytestmark = \[?\s*pytest\.mark\.(\w+)", text, re.MULTILINE)
     if whole and f"not {whole[1]}" in chosen:
@@ -71,6 +72,32 @@ other workers would have to wait for it.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     rank = {name: place for place, name in enumerate(LONGEST)}
     items.sort(key=lambda item: rank.get(item.nodeid.partition("::")[0], len(rank)))
+
+
+def is_gpu_run(config: pytest.Config) -> bool:
+    return bool(re.search(r"(?<!not )\bgpu\b", config.option.markexpr))
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Without a GPU, skip a test marked `gpu`, or fail it if `-m` asks for such tests."""
+    if item.get_closest_marker("gpu") is None:
+        return
+    import torch
+
+    if not torch.cuda.is_available():
+        stop = pytest.fail if is_gpu_run(item.config) else pytest.skip
+        stop("torch sees no GPU; `make test-gpu` simulates two if the machine has none")
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    if simulated_gpu.is_active():
+        terminalreporter.write_line("GPUs: simulated, so these tests say nothing about a real card")
+    elif is_gpu_run(config):
+        import torch
+
+        count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+        names = ", ".join(map(torch.cuda.get_device_name, range(count)))
+        terminalreporter.write_line(f"GPUs: real ({names})" if names else "GPUs: none")
 
 
 @pytest.fixture(scope="session")

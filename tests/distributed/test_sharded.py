@@ -216,7 +216,6 @@ def test_a_sharded_module_on_the_meta_device_is_told_to_become_real() -> None:
 
 
 @pytest.mark.gpu
-@pytest.mark.skipif(not torch.cuda.is_available(), reason="there is no CUDA device")
 @pytest.mark.parametrize("wrap", ["plain", "ddp", "fsdp"])
 def test_a_module_on_a_gpu_publishes_and_loads_what_one_on_the_cpu_does(
     tmp_path: Path, small: None, wrap: str

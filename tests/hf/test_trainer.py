@@ -439,7 +439,6 @@ def test_two_ranks_learn_what_one_process_does(north: Participant, tmp_path: Pat
 
 
 @pytest.mark.gpu
-@pytest.mark.skipif(not torch.cuda.is_available(), reason="there is no CUDA device")
 @pytest.mark.parametrize("fsdp", [False, True])
 def test_on_gpus_plain_or_sharded_it_learns_the_same(
     north: Participant, tmp_path: Path, fsdp: bool

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from devcluster import simulated_gpu
 from fedtrain import Round, rounds
 from fedtrain.contract import (
     MESSAGE_ENV,
@@ -49,9 +50,10 @@ assert "torch" not in sys.modules
 
 def inherited_environment() -> dict[str, str]:
     """The variables that a test's processes inherit. They must use the same kernels of torch as
-    the test, which draw other random numbers for each instruction set."""
+    the test, which draw other random numbers for each instruction set, and see the same GPUs."""
     names = ("PATH", "ATEN_CPU_CAPABILITY")
-    return {name: os.environ[name] for name in names if name in os.environ}
+    inherited = {name: os.environ[name] for name in names if name in os.environ}
+    return inherited | simulated_gpu.select_variables()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,0 +1,171 @@
+"""Replaces torch's CUDA kernels by its CPU kernels, which work on the same memory.
+
+In a hollow simulation, operators on large tensors run on the meta device instead, so their results
+are allocated but never computed.
+"""
+
+import functools
+import os
+import warnings
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+from torch.distributed import distributed_c10d
+from torch.utils._pytree import tree_leaves, tree_map
+
+HOLLOW = os.environ.get("SIMULATED_GPU_HOLLOW") == "1"
+LARGEST_COMPUTED = 4096
+"""The most elements of a tensor of weights or activations that a hollow simulation computes."""
+
+_LAUNCH_NO_KERNEL = {
+    *("empty", "empty_strided", "resize_", "set_", "record_stream", "is_set_to"),
+    *("as_strided", "view", "_reshape_alias", "unfold", "view_as_real", "view_as_complex"),
+    "_fused_sdp_choice",
+}
+_INDEXING = {"index", "index_put_", "_index_put_impl_"}
+_ACCEPT_CPU_TENSORS = {"copy_", "_foreach_copy_", *_INDEXING}
+_libraries: list[torch.library.Library] = []
+"""Keeps the replacements alive, because torch removes those of a collected library."""
+
+
+def install(package: str) -> None:
+    """Replace the CUDA kernels of torch or bitsandbytes, which has just been imported."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "(?s).*Overriding a previously registered kernel")
+        _replace_kernels("aten" if package == "torch" else package)
+    if package != "torch":
+        return
+    create_group = distributed_c10d._new_process_group_helper
+    distributed_c10d._new_process_group_helper = functools.partial(_replace_nccl, create_group)
+    torch.cuda._device_count_nvml = lambda: -1  # NVML would count the machine's real cards
+    torch.backends.cudnn.enabled = False
+    torch.backends.cuda.enable_cudnn_sdp(False)
+    if not HOLLOW:  # only the plain attention has CPU kernels under the same names
+        torch.backends.cuda.enable_flash_sdp(False)
+        torch.backends.cuda.enable_mem_efficient_sdp(False)
+
+
+def _replace_kernels(namespace: str) -> None:
+    library: Any = torch.library.Library(namespace, "IMPL")
+    _libraries.append(library)
+    registered = torch._C._dispatch_get_registrations_for_dispatch_key("CUDA")
+    for full_name in {*registered, "aten::copy_"}:
+        owner, _, overloaded = full_name.partition("::")
+        name, _, overload = overloaded.partition(".")
+        if owner == namespace and name not in _LAUNCH_NO_KERNEL:
+            op = getattr(getattr(getattr(torch.ops, namespace), name), overload or "default")
+            library.impl(op, functools.partial(_run_on_host, op), "CUDA", allow_override=True)
+
+
+def _replace_nccl(
+    create: Callable[..., Any],
+    size: int,
+    rank: int,
+    ranks: Any,
+    backend: str,
+    *args: Any,
+    **kw: Any,
+) -> Any:
+    """Create a process group in which Gloo stands in for NCCL, and like it refuses CPU tensors."""
+    backend = "cuda:gloo" if backend == "nccl" else backend.replace("nccl", "gloo")
+    return create(size, rank, ranks, backend, *args, **kw)
+
+
+def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """The CUDA kernel of every operator."""
+    name, schema = op._opname, op._schema
+    tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, torch.Tensor)]
+    devices = {tensor.device for tensor in tensors if tensor.is_cuda or tensor.ndim}
+    if len(devices) > 1 and name not in _ACCEPT_CPU_TENSORS:
+        raise RuntimeError(f"Expected all tensors to be on the same device, but {op} got {devices}")
+    device = next((tensor.device for tensor in tensors if tensor.is_cuda), None) or kwargs["device"]
+    hollow = any(map(_is_hollow, tensors))
+    if hollow and name in _INDEXING:
+        args = args[0], _resolve_masks(args[1]), *args[2:]
+    elif hollow and name.endswith("_"):
+        return args[0] if schema.returns else None
+    if any(argument.name == "generator" for argument in schema.arguments):
+        kwargs["generator"] = _derive_generator(kwargs.get("generator"), device)
+    outs = [kwargs[argument.name] for argument in schema.arguments if argument.is_out]
+    call = _Call(device, outs, hollow=hollow)
+    result = op(*tree_map(call.to_host, args), **tree_map(call.to_host, kwargs))
+    return tree_map(call.to_device, result)
+
+
+class _Call:
+    """Translates the arguments of one operator to the host, and its results back to the device."""
+
+    def __init__(self, device: torch.device, outs: list[Any], *, hollow: bool) -> None:
+        self._device, self._outs, self._hollow = device, outs, hollow
+        self._arguments: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
+        """Each tensor and its stand-in on the host, by the stand-in's id."""
+
+    def to_host(self, value: Any) -> Any:
+        if isinstance(value, torch.device):
+            return torch.device("cpu")
+        if not isinstance(value, torch.Tensor) or not (value.is_cuda or self._hollow):
+            return value
+        if self._hollow:
+            host = _allocate_like(value, "meta")
+        else:  # the kernel resizes an empty `out`, which an alias would not allow
+            host = _alias(value) if value.numel() else _allocate_like(value, "cpu")
+        self._arguments[id(host)] = value, host
+        return host
+
+    def to_device(self, host: Any) -> Any:
+        if not isinstance(host, torch.Tensor):
+            return host
+        if id(host) in self._arguments:
+            tensor, _ = self._arguments[id(host)]
+            if tensor.numel() or not any(tensor is out for out in self._outs):
+                return tensor
+            tensor.resize_(host.shape)
+        else:
+            tensor = _allocate_like(host, self._device)
+        if not self._hollow and not _is_hollow(tensor):
+            _alias(tensor).copy_(host)
+        elif not _is_hollow(tensor):
+            _alias(tensor).zero_()
+        return tensor
+
+
+def _is_hollow(tensor: torch.Tensor) -> bool:
+    """Token ids and masks are always computed, because shapes depend on them."""
+    if not HOLLOW or tensor.numel() <= LARGEST_COMPUTED:
+        return False
+    return tensor.is_floating_point() or tensor.dtype == torch.uint8  # weights in 4 bits
+
+
+def _allocate_like(tensor: torch.Tensor, device: torch.device | str) -> torch.Tensor:
+    return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=device)
+
+
+def _alias(tensor: torch.Tensor) -> torch.Tensor:
+    """A CPU tensor with the memory of a CUDA tensor."""
+    storage = tensor.untyped_storage()
+    host = torch._C._construct_storage_from_data_pointer(
+        storage.data_ptr(), torch.device("cpu"), storage.nbytes()
+    )
+    empty = torch.empty(0, dtype=tensor.dtype, device="cpu")
+    return empty.set_(host, tensor.storage_offset(), tensor.shape, tensor.stride())
+
+
+def _resolve_masks(indices: Iterable[torch.Tensor | None]) -> list[torch.Tensor | None]:
+    """Replace masks by positions, from which the meta device can tell the result's shape."""
+    resolved: list[torch.Tensor | None] = []
+    for index in indices:
+        if index is not None and index.dtype == torch.bool:
+            resolved += index.nonzero().unbind(1)
+        else:
+            resolved.append(index)
+    return resolved
+
+
+def _derive_generator(generator: torch.Generator | None, device: torch.device) -> torch.Generator:
+    """Advance a CUDA generator, and return a CPU generator that follows from its state."""
+    generator = generator or torch.cuda.default_generators[device.index or 0]
+    if generator.device.type != "cuda":
+        raise RuntimeError("Expected a 'cuda' device type for generator but found 'cpu'")
+    generator.set_offset(generator.get_offset() + 4)
+    return torch.Generator().manual_seed(hash((generator.initial_seed(), generator.get_offset())))
