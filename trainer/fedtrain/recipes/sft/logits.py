@@ -8,6 +8,7 @@ forward pass still runs, so whatever it does to its logits afterwards (scaling, 
 from typing import Any
 
 import torch
+from torch.nn import functional
 
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
@@ -25,7 +26,7 @@ def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, t
     """
     targets = shift_labels(batch["labels"])
     learned = targets != IGNORED
-    inputs = {name: batch[name] for name in batch.keys() & _INPUTS}
+    inputs = select_inputs(batch)
     if head is None:
         logits = model(**inputs, use_cache=False).logits[learned]
     else:
@@ -34,9 +35,24 @@ def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, t
     return logits.float(), targets[learned]
 
 
+def score_logits(logits: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    """Each token's loss, and whether another token is more likely.
+
+    Only an evaluation needs the second, so it is empty if gradients are being recorded.
+    """
+    losses = functional.cross_entropy(logits, targets, reduction="none")
+    if torch.is_grad_enabled():
+        return losses, targets.new_empty(0, dtype=torch.bool)
+    return losses, logits.argmax(dim=1) != targets
+
+
+def select_inputs(batch: Batch) -> Batch:
+    return {name: batch[name] for name in batch.keys() & _INPUTS}
+
+
 def shift_labels(labels: torch.Tensor) -> torch.Tensor:
     """The label that each position predicts, which is that of the next position."""
-    return torch.nn.functional.pad(labels[:, 1:], (0, 1), value=IGNORED)
+    return functional.pad(labels[:, 1:], (0, 1), value=IGNORED)
 
 
 def find_head(model: Any) -> Any:

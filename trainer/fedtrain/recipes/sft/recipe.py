@@ -7,13 +7,13 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch.nn import functional
 from transformers import AutoModelForCausalLM
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.sft.logits import compute_logits, find_head, shift_labels
+from fedtrain.recipes.sft.logits import compute_logits, find_head, score_logits, shift_labels
+from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.tokens import check_tokenizer
 from fedtrain.recipes.training.batches import Batch, Record, split_record
@@ -32,6 +32,7 @@ class SFT(Recipe):
 
     name = "SFT"
     _head: Any = None
+    _pieces: Pieces | None = None
     _stops: Sequence[int] = ()
 
     def load_model(
@@ -59,6 +60,9 @@ class SFT(Recipe):
 
     def inspect_model(self) -> None:
         self._head = find_head(self.model)
+        # Pieces save memory and cost time, and a CPU is short of time.
+        if self._head is not None and self.model.device.type != "cpu":
+            self._pieces = plan_pieces(self.model, self._head)
 
     def create_encoder(self, options: DataOptions) -> ExampleEncoder:
         return ExampleEncoder(self.tokenizer, options, self.args.system_prompt, self._stops)
@@ -67,14 +71,18 @@ class SFT(Recipe):
         return (shift_labels(batch["labels"]) != IGNORED).sum(dim=1)
 
     def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
-        logits, targets = compute_logits(model, batch, self._head)
-        return _sum_by_row(functional.cross_entropy(logits, targets, reduction="none"), batch)
+        return _sum_by_row(self._score(model, batch)[0], batch)
 
+    def _score(self, model: Any, batch: Batch) -> tuple[torch.Tensor, torch.Tensor]:
+        if self._pieces is not None:
+            return self._pieces.score(model, batch)
+        return score_logits(*compute_logits(model, batch, self._head))
+
+    @torch.no_grad()
     def predict(self, batch: Batch) -> Sequence[Any]:
         """For each row, the sum of the losses, and the numbers of learned and of wrong tokens."""
-        logits, targets = compute_logits(self.model, batch, self._head)
-        losses = functional.cross_entropy(logits, targets, reduction="none").double()
-        values = torch.stack([losses, torch.ones_like(losses), logits.argmax(dim=1) != targets], 1)
+        losses, wrong = self._score(self.model, batch)
+        values = torch.stack([losses.double(), torch.ones_like(losses), wrong], 1)
         return _sum_by_row(values, batch).tolist()
 
     def create_sums(self) -> Sums:
