@@ -11,7 +11,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 from fedoperator.local import site_keys, validation
 from fedoperator.local.console import Console
-from fedoperator.runtime import site_offers
+from fedoperator.runtime import gpu_sharing, site_offers
 from fedoperator.runtime.local_commands import Machine
 
 
@@ -59,6 +59,9 @@ class ParticipantWatcher:
         validation.check_sites(edited.spec, {**known, **site_keys.collect_keys(found.sites)[0]})
         if problems := list(self._machine.find_problems(site_offers.without_sites(edited.spec))):
             raise UsageError("\n".join(problems))
+        if self._must_take_turns(edited) and not self._must_take_turns(training):
+            remedy = "to let them take turns, press Ctrl-C and rerun the same command"
+            raise UsageError(f"spec.participants: too few GPUs to keep all resident; {remedy}")
         self._machine.folder.write_training(edited)
         self._document = document
         before, after = ({p.name for p in one.spec.participants} for one in (training, edited))
@@ -66,3 +69,7 @@ class ParticipantWatcher:
             for name in sorted(names):
                 self._console.info(f"{verb} the participant {name}")
         return edited
+
+    def _must_take_turns(self, training: Training) -> bool:
+        local_spec = site_offers.without_sites(training.spec)
+        return gpu_sharing.must_take_turns(local_spec, len(self._machine.gpus))

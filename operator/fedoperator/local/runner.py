@@ -1,7 +1,6 @@
 """The loop of `fedtrain run`: observe the processes, call `decide`, carry out its plan, wait."""
 
 import math
-import os
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -22,7 +21,7 @@ from fedoperator.resources.site_notices import IDLE_PHASES
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Event, Plan
-from fedoperator.runtime import notice_files, site_offers
+from fedoperator.runtime import gpu_discovery, gpu_sharing, notice_files, site_offers
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway_process import GatewayAddress, GatewayProcess
 from fedoperator.runtime.local_commands import Machine
@@ -31,6 +30,10 @@ from fedoperator.runtime.signals import Signals
 from fedtrain.contract import Role
 
 RESUME_HINT = "rerun the same command to resume"
+_TAKING_TURNS = (
+    "spec.pods: this machine has too few GPUs to keep all participants resident, so they take "
+    "turns, with new processes for each task"
+)
 _BUSY_INTERVAL = 0.01
 """Seconds between reconciliations while they keep changing something."""
 _MIN_INTERVAL = 0.05
@@ -67,7 +70,11 @@ def run(options: RunOptions) -> int:
     """Run the training to its end; returns the exit code. Raises UsageError."""
     folder = RunDir(options.out.resolve())
     machine = Machine(
-        folder=folder, scripts=options.scripts, claims=options.claims, secrets=options.secrets
+        folder=folder,
+        scripts=options.scripts,
+        claims=options.claims,
+        secrets=options.secrets,
+        gpus=gpu_discovery.find_gpus(),
     )
     # Refuse an invalid training file before making the --out folder.
     spec = validation.validate_training(options.document, None).spec
@@ -84,9 +91,10 @@ def run(options: RunOptions) -> int:
         if training.spec.model.hub is not None and not training.status.terminal:
             training = _fetch_base_model(training, folder, options)
         folder.write_training(training)
-        executor = Executor(folder, machine, options.jobs or os.cpu_count() or 1, gateway)
+        executor = Executor(folder, machine, options.jobs, gateway)
         executor.recover()
         output = console.create(quiet=options.quiet)
+        executor.warn = output.warn
         if gateway is not None:
             gateway.info, gateway.warn = output.info, output.warn
             notice_files.reset_confirmations(folder, site_offers.list_working_sites(folder))
@@ -100,6 +108,9 @@ def run(options: RunOptions) -> int:
             executor.on_hub_report = signals.wake
             tracking = TrackerProcess(folder, training, output)
             runner = Runner(folder, training, executor, tracking, output, gateway)
+            if gpu_sharing.must_take_turns(local_spec, len(machine.gpus)):
+                runner.takes_turns = True
+                output.warn(_TAKING_TURNS)
             if gateway is not None and options.file is not None:
                 watcher = ParticipantWatcher(options.file, options.document, machine, output)
                 runner.apply_edits = watcher.update
@@ -149,6 +160,8 @@ class Runner:
         """Whether this run has started real work, so that earlier failures don't end it."""
         self.apply_edits: Callable[[Training], Training] = lambda training: training
         """Returns the training with the changes that its file may get while it runs."""
+        self.takes_turns = False
+        """Whether to run with `pods: PerRound` whatever the spec says, to free GPUs in between."""
         self._is_listening = False
         """Whether it has a gateway, which a site's owner needs after fixing a failure there."""
 
@@ -198,7 +211,10 @@ class Runner:
         number = self._training.status.round
         records = [self._get_round(n) for n in (number - 1, number, number + 1) if n >= 0]
         known = [record for record in records if record is not None]
-        return decide(self._training, known, self._executor.observe(), datetime.now(UTC))
+        training = self._training
+        if self.takes_turns:
+            training = training.replace(spec=training.spec.replace(pods="PerRound"))
+        return decide(training, known, self._executor.observe(), datetime.now(UTC))
 
     def _get_round(self, number: int) -> FederatedRound | None:
         if number not in self._rounds:

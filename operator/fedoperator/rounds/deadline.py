@@ -3,7 +3,8 @@
 Its time starts when all of its pods are ready, so waiting in a queue or for a node does not count.
 Once the quorum has reported, a participant that has not started gets one more `quorum.deadline` to
 do so. No deadline runs while the training is suspended, and tasks that have not started are never
-late while a participant's folder or the hub is missing.
+late while a participant's folder or the hub is missing, or while they wait for their turn in
+`fedtrain run`, which is sure to come.
 
 A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
 because another attempt would only train again and then meet the same line. Until the quorum is
@@ -79,7 +80,7 @@ def enforce(context: Context, status: RoundStatus) -> RoundStatus:
 
     def is_overdue(role: Role, task: TaskStatus) -> bool:
         at = due_at(role, task, clocked, context.spec.quorum)
-        return at is not None and context.now >= at
+        return at is not None and context.now >= at and not _awaits_turn(context, role, task)
 
     def in_time(role: Role, task: TaskStatus) -> TaskStatus:
         if not is_overdue(role, task):
@@ -96,6 +97,13 @@ def enforce(context: Context, status: RoundStatus) -> RoundStatus:
         p.is_open and not is_overdue(Role.TRAIN, p) for p in clocked.participants
     )
     return _update_clocks(context, clocked.map_tasks(in_time))
+
+
+def _awaits_turn(context: Context, role: Role, task: TaskStatus) -> bool:
+    return task.state == "Invited" and any(
+        job.awaits_turn and (key.role, key.participant) == (role, task.name)
+        for key, job in context.workloads.items()
+    )
 
 
 def list_stalled(context: Context, status: RoundStatus) -> set[str]:

@@ -79,6 +79,7 @@ class WorkloadStatus:
         resident: whether the pods stay after their task and take further ones.
         spec_hash: `resident_pods.hash_spec` when the pods were created, or empty if unknown.
         queued: whether the Job waits in a queue, or a user has suspended it.
+        awaits_turn: whether `fedtrain run` will start it as soon as other workloads have ended.
     """
 
     key: AttemptKey
@@ -95,6 +96,7 @@ class WorkloadStatus:
     resident: bool = False
     spec_hash: str = ""
     queued: bool = False
+    awaits_turn: bool = False
 
     @property
     def finished(self) -> bool:

@@ -17,10 +17,11 @@ from datetime import UTC, datetime
 
 from fedoperator.api.base import truncate_time
 from fedoperator.hub_client import HubClient
-from fedoperator.rounds.observed import Observed, WorkloadState, WorkloadStatus
+from fedoperator.resources.task_result import TaskResult
+from fedoperator.rounds.observed import Failure, Observed, WorkloadState, WorkloadStatus
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime import local_commands, processes, site_offers, status_file
+from fedoperator.runtime import gpu_sharing, local_commands, processes, site_offers, status_file
 from fedoperator.runtime.gateway_process import GatewayProcess
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
@@ -35,29 +36,35 @@ class RunningWorkload:
     nodes: Sequence[subprocess.Popen[bytes]]
     ranks: int
     grace: float
+    grant: gpu_sharing.Grant
     exit_codes: list[tuple[int, int]] = field(default_factory=list)
     kill_at: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class QueuedWorkload:
-    """A workload waiting for capacity under --jobs."""
+    """A workload waiting for GPUs, or for capacity under --jobs."""
 
     status: WorkloadStatus
     workload: Workload
     machine: Machine
+    request: gpu_sharing.Request
 
 
 class Executor:
-    """Runs workloads, at most `jobs` ranks at a time. With a `gateway`, the workloads of
-    participants at sites are offered to those sites instead."""
+    """Runs workloads, at most `jobs` ranks at a time, and hands out the machine's GPUs. With a
+    `gateway`, the workloads of participants at sites are offered to those sites instead."""
 
     def __init__(
-        self, run_dir: RunDir, machine: Machine, jobs: int, gateway: GatewayProcess | None = None
+        self,
+        run_dir: RunDir,
+        machine: Machine,
+        jobs: int | None,
+        gateway: GatewayProcess | None = None,
     ) -> None:
         self._run_dir = run_dir
         self._machine = machine
-        self._jobs = jobs
+        self._jobs = jobs or max(os.cpu_count() or 1, len(machine.gpus))
         self._gateway = gateway
         self._queued: dict[str, QueuedWorkload] = {}
         self._running: dict[str, RunningWorkload] = {}
@@ -66,6 +73,9 @@ class Executor:
         self._hub: HubClient | None = None
         self.on_hub_report: Callable[[], None] = lambda: None
         """Function that a thread calls when the hub has a new report."""
+        self.warn: Callable[[str], None] = lambda line: None
+        """Function that prints a line for the user."""
+        self._warnings: set[str] = set()
 
     def recover(self) -> None:
         """Kill an earlier run's leftover processes, and adopt its finished and remote workloads."""
@@ -84,7 +94,7 @@ class Executor:
 
     def observe(self) -> Observed:
         """The state of all workloads and all reports of the hub, as an argument for `decide`."""
-        waiting = (queued.status for queued in self._queued.values())
+        waiting = (replace(queued.status, awaits_turn=True) for queued in self._queued.values())
         running = (running.status for running in self._running.values())
         children = (*self._finished.values(), *running, *waiting, *self._remote.values())
         if self._hub is None:
@@ -114,11 +124,25 @@ class Executor:
             resident=workload.resident,
         )
         if self._gateway is None or workload.site is None:
-            self._queued[name] = QueuedWorkload(child, workload, machine or self._machine)
+            self._enqueue(child, workload, machine or self._machine)
         else:
             site_offers.write_offer(child, workload, self._run_dir)
             self._remote[name] = child
             self._gateway.notify()
+
+    def _enqueue(self, child: WorkloadStatus, workload: Workload, machine: Machine) -> None:
+        name, available = workload.key.participant, len(self._machine.gpus)
+        request = gpu_sharing.build_request(name, workload.trainer, available)
+        if request.refusal:
+            result = TaskResult.from_failure(Failure.DATA, "GPUsMissing", request.refusal)
+            self.record(result.apply_to(child))
+            return
+        if request.warning and request.warning not in self._warnings:
+            self._warnings.add(request.warning)
+            self.warn(request.warning)
+        workload = replace(workload, trainer=request.trainer)
+        child = replace(child, nodes=workload.nodes)
+        self._queued[child.name] = QueuedWorkload(child, workload, machine, request)
 
     def record(self, child: WorkloadStatus) -> None:
         """Keep the outcome of a task that had no processes of its own, like any finished one."""
@@ -145,14 +169,26 @@ class Executor:
         changed = self._poll_sites()
         for running in list(self._running.values()):
             changed |= self._reap(running)
+        return self._start_queued() or changed
+
+    def _start_queued(self) -> bool:
+        """Start workloads in their order, so that small ones cannot delay a large one forever. Only
+        those that need no GPU pass one that waits for GPUs."""
+        before, has_gpu_queue = len(self._queued), False
         for queued in list(self._queued.values()):
-            ranks = queued.workload.nodes * queued.workload.processes_per_node
+            workload, request = queued.workload, queued.request
+            owner = f"{workload.training.uid}/{workload.key.participant}"
+            held = [running.grant for running in self._running.values()]
+            grant = gpu_sharing.choose_cards(request, owner, self._machine.gpus, held)
+            if grant is None or (has_gpu_queue and request.count):
+                has_gpu_queue = True
+                continue
+            ranks = workload.nodes * workload.processes_per_node
             if not self._has_room(queued.status, ranks):
-                break  # small workloads must not delay a large workload for ever
+                break
             del self._queued[queued.status.name]
-            self._start(queued, ranks)
-            changed = True
-        return changed
+            self._start(queued, ranks, grant)
+        return len(self._queued) != before
 
     def _has_room(self, child: WorkloadStatus, ranks: int) -> bool:
         """Whether --jobs lets a workload start now.
@@ -213,18 +249,19 @@ class Executor:
         if self._gateway is not None:
             self._gateway.stop(should_kill)
 
-    def _start(self, queued: QueuedWorkload, ranks: int) -> None:
+    def _start(self, queued: QueuedWorkload, ranks: int, grant: gpu_sharing.Grant) -> None:
         workload, child = queued.workload, queued.status
         self._run_dir.remove_workload(child.name)
         (self._run_dir.children / child.name).mkdir(parents=True)
         nodes: list[subprocess.Popen[bytes]] = []
-        running = RunningWorkload(
-            status=child, nodes=nodes, ranks=ranks, grace=local_commands.grace_period(workload)
-        )
+        grace = local_commands.grace_period(workload)
+        running = RunningWorkload(status=child, nodes=nodes, ranks=ranks, grace=grace, grant=grant)
         self._running[child.name] = running
         try:
-            for command in queued.machine.build_commands(workload, child.uid):
-                nodes.append(processes.start(command, self._marker(child.name)))
+            for node, command in enumerate(queued.machine.build_commands(workload, child.uid)):
+                own = gpu_sharing.build_environment(queued.request, grant, self._machine.gpus, node)
+                with_gpus = replace(command, environment=command.environment | own)
+                nodes.append(processes.start(with_gpus, self._marker(child.name)))
         except OSError as error:
             processes.kill(self._marker(child.name))
             self._finish(running, Exit.TRY_AGAIN, f"cannot start a process: {error}")
@@ -268,6 +305,9 @@ class Executor:
                 self._terminate(running)
             return False
         failed = next(((node, code) for node, code in running.exit_codes if code != 0), None)
+        if failed and running.grant.cards:
+            # The ranks of a launcher that was killed would keep their memory on the cards.
+            processes.kill(self._marker(running.status.name))
         if running.status.deleting or (failed and not keep):
             del self._running[running.status.name]
             self._run_dir.remove_workload(running.status.name)

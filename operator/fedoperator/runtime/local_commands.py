@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from fedoperator.api.trainer import EnvVar, TrainerFields
+from fedoperator.api.trainer import EnvVar, TrainerFields, count_accelerators
 from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime import scratch
+from fedoperator.runtime import gpu_sharing, scratch
 from fedoperator.runtime.processes import Command
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
@@ -50,7 +50,8 @@ class HubAddress:
 class Machine:
     """The local machine. `scripts` is the trainers' working directory, and `claims` and `secrets`
     map names to the directories from --claim and --secret. At a site, `runs_whole_training` is
-    False and `base` is the directory of the downloaded base model."""
+    False and `base` is the directory of the downloaded base model. `gpus` names its GPUs as
+    CUDA_VISIBLE_DEVICES does."""
 
     folder: RunDir
     scripts: Path
@@ -59,6 +60,7 @@ class Machine:
     hub: HubAddress = field(default_factory=lambda: HubAddress(port=free_port()))
     runs_whole_training: bool = True
     base: Path | None = None
+    gpus: tuple[str, ...] = ()
 
     def build_commands(self, workload: Workload, uid: str) -> list[Command]:
         """One command per node. `uid` takes the place of the Job's uid."""
@@ -127,6 +129,8 @@ class Machine:
     def find_problems(self, spec: TrainingSpec) -> Iterator[str]:
         """The reasons why a training cannot run on this machine, each with its remedy."""
         yield from scratch.find_problems(self.folder, spec, self.claims)
+        requests = gpu_sharing.list_requests(spec, len(self.gpus))
+        yield from (request.refusal for request in requests if request.refusal)
         for name, claim in _model_claims(spec):
             if claim not in self.claims:
                 yield f"{name}: {claim} is not on this machine; add --claim {claim}=FOLDER"
@@ -155,12 +159,7 @@ class Machine:
 
     def find_warnings(self, spec: TrainingSpec) -> Iterator[str]:
         """Notes about fields of the spec that have no effect on this machine."""
-        ignored = {
-            f"trainer.{name}"
-            for _, trainer in _trainers(spec)
-            for name, value in trainer.to_dict().items()
-            if name not in _SUPPORTED_FIELDS and value != NO_IMAGE
-        }
+        ignored = {name for _, trainer in _trainers(spec) for name in _list_ignored(trainer)}
         if spec.aggregation.resources is not None:
             ignored.add("aggregation.resources")
         if ignored:
@@ -252,6 +251,19 @@ def _rendezvous_env() -> dict[str, str]:
         # Otherwise gloo picks the interface that the hostname resolves to.
         "GLOO_SOCKET_IFNAME": os.environ.get("GLOO_SOCKET_IFNAME", LOOPBACK),
     }
+
+
+def _list_ignored(trainer: TrainerFields) -> Iterator[str]:
+    """The fields of a trainer that have no effect on this machine."""
+    for name, value in trainer.to_dict().items():
+        if name == "resources" and count_accelerators(trainer):  # they set the ranks and GPUs
+            named = {
+                resource for part in ("limits", "requests") for resource in value.get(part, ())
+            }
+            unused = named & {"cpu", "memory", "ephemeral-storage"}
+            yield from (f"{resource} in trainer.resources" for resource in unused)
+        elif name not in _SUPPORTED_FIELDS and value != NO_IMAGE:
+            yield f"trainer.{name}"
 
 
 def _literal_env(trainer: TrainerFields) -> dict[str, str]:

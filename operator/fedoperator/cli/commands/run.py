@@ -31,7 +31,11 @@ spec.suspend to true and rerun it. Rerunning a finished training serves its fina
 sites that lack it."""
 
 EPILOG = """\
-Pod settings such as images, resources and volumes are ignored. Map each data claim to a
+Recipes, and scripts that ask for GPUs in trainer.resources, get GPUs of their own and wait until
+those are free. Other scripts share the least busy ones. Set CUDA_VISIBLE_DEVICES to choose the
+GPUs that this command hands out, or set it to nothing to use the CPU.
+
+Other pod settings, such as images, memory and volumes, are ignored. Map each data claim to a
 directory with --claim; scripts find it with fedtrain.data_dir() or $DATA. Environment variables
 that refer to a Secret or ConfigMap are read from your shell."""
 
@@ -65,8 +69,8 @@ def add_parser(commands: parsing.Commands) -> None:
         metavar="N",
         type=parsing.parse_ranks,
         help=(
-            "maximum number of concurrent ranks; at least one workload always runs (default: "
-            "the number of cores)"
+            "maximum number of concurrent ranks, not counting resident ones; at least one workload "
+            "always runs, and workloads also wait for their GPUs (default: the number of cores)"
         ),
     )
     parser.add_argument("--quiet", action="store_true", help="print only the result and errors")

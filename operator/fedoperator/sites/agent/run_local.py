@@ -10,6 +10,7 @@ from pathlib import Path
 
 from fedoperator.api.base import parse_duration
 from fedoperator.common.errors import UsageError
+from fedoperator.runtime import gpu_discovery
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.roster_terms import ROSTER_FILE, RosterTerms
@@ -89,8 +90,10 @@ def run(options: SiteOptions) -> int:
             claims={},
             secrets=own,
             runs_whole_training=False,
+            gpus=gpu_discovery.find_gpus(),
         )
-        executor = Executor(folder, machine, options.jobs or os.cpu_count() or 1)
+        executor = Executor(folder, machine, options.jobs)
+        executor.warn = terminal.log
         executor.recover()
         with Signals() as signals:
             runner = ProcessRunner(machine, executor)

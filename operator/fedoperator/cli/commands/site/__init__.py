@@ -65,7 +65,10 @@ def add_parser(commands: parsing.Commands) -> None:
         "--jobs",
         metavar="N",
         type=parsing.parse_ranks,
-        help="maximum number of concurrent ranks (default: the number of cores)",
+        help=(
+            "maximum number of concurrent ranks; tasks also wait for their GPUs, which you can "
+            "choose with CUDA_VISIBLE_DEVICES (default: the number of cores)"
+        ),
     )
     run.add_argument(
         "--resident",

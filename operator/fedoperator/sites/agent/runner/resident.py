@@ -186,7 +186,7 @@ class ResidentRunner(ProcessRunner):
         idle = [script for script in holding if script.is_idle]
         if needs_room and idle and all(one.kill_at is None for one in holding):
             longest = min(idle, key=lambda script: script.idle_since)
-            self._end(longest, "another task needs its ranks (--jobs)")
+            self._end(longest, "another task needs its GPUs, or its ranks under --jobs")
         return len(self._queued) != before
 
     def close(self) -> None:

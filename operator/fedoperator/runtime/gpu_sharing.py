@@ -1,0 +1,176 @@
+"""Decides which of this machine's GPUs a workload gets, and whether it must wait for them.
+
+A trainer that asks for GPUs has them to itself, and so does a recipe, which uses any GPU that it
+sees. Any other script may or may not use one, so it shares the least busy cards instead of waiting.
+"""
+
+import enum
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+
+from fedoperator.api.trainer import TrainerFields, count_gpus, processes_per_node
+from fedoperator.api.training import TrainingSpec
+from fedoperator.runtime.gpu_discovery import VISIBLE_ENV, parse_visible
+from fedtrain import contract
+
+_NO_GPU = (
+    "the training asks for GPUs, but no NVIDIA GPU was found on this machine, so it runs on the "
+    f"CPU; if there is one, check nvidia-smi and {VISIBLE_ENV}"
+)
+
+
+class Use(enum.Enum):
+    """How a workload uses the machine's GPUs."""
+
+    NONE = "it sees no GPU"
+    EXCLUSIVE = "it sees only its cards, and no other workload gets them"
+    SHARED = "it sees its cards first and then all others, which a script may address by index"
+    UNMANAGED = "trainer.env chooses its cards, or the machine has none"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """What a workload needs of the machine's GPUs.
+
+    Attributes:
+        trainer: the trainer to run, which has fewer ranks if a recipe had to shrink.
+        is_required: whether the script must fail if it cannot use its GPUs.
+        pinned: the cards that trainer.env names.
+        warning: how the workload differs from what the training asks for.
+        refusal: why it cannot run on this machine.
+    """
+
+    trainer: TrainerFields | None
+    use: Use
+    nodes: int = 1
+    per_node: int = 0
+    is_required: bool = False
+    pinned: tuple[str, ...] = ()
+    warning: str = ""
+    refusal: str = ""
+
+    @property
+    def count(self) -> int:
+        return self.nodes * self.per_node
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grant:
+    """The cards of a running workload, in the order of its ranks. `owner` is its participant."""
+
+    owner: str
+    cards: tuple[str, ...] = ()
+    is_exclusive: bool = False
+
+
+def build_request(name: str, trainer: TrainerFields | None, available: int) -> Request:
+    """What the participant `name` needs to run `trainer` on a machine with `available` GPUs."""
+    if trainer is None:
+        return Request(trainer=None, use=Use.NONE if available else Use.UNMANAGED)
+    for variable in trainer.env or ():
+        if variable.name == VISIBLE_ENV and variable.value_from is None:
+            pinned = parse_visible(variable.value or "")
+            return Request(trainer=trainer, use=Use.UNMANAGED, pinned=pinned)
+    asked, nodes, ranks = count_gpus(trainer), trainer.nodes or 1, processes_per_node(trainer)
+    if not available:
+        return Request(trainer=trainer, use=Use.UNMANAGED, warning=_NO_GPU if asked else "")
+    if not trainer.command:  # a key holder's opener
+        return Request(trainer=trainer, use=Use.NONE)
+    if _is_recipe(trainer.command):
+        return _fit_recipe(name, trainer, available)
+    if nodes * asked > available:
+        refusal = (
+            f"{name} asks for {nodes * asked} GPUs, but this machine has {available}; lower "
+            f"trainer.resources.limits or trainer.nodes, or set {VISIBLE_ENV}= to use the CPU"
+        )
+        return Request(trainer=trainer, use=Use.NONE, refusal=refusal)
+    if asked:
+        return Request(
+            trainer=trainer, use=Use.EXCLUSIVE, nodes=nodes, per_node=asked, is_required=True
+        )
+    if nodes * ranks > available:
+        # NCCL refuses two ranks on one card, and fewer ranks might change what a script computes.
+        warning = (
+            f"{name} has more ranks ({nodes * ranks}) than this machine has GPUs ({available}), so "
+            "it runs on the CPU; to use GPUs, lower trainer.nodes or trainer.processesPerNode"
+        )
+        return Request(trainer=trainer, use=Use.NONE, warning=warning)
+    return Request(trainer=trainer, use=Use.SHARED, nodes=nodes, per_node=ranks)
+
+
+def _is_recipe(command: Sequence[str]) -> bool:
+    return any(list(command[1:3]) == ["-m", info.module] for info in contract.RECIPES.values())
+
+
+def _fit_recipe(name: str, trainer: TrainerFields, available: int) -> Request:
+    """One card for each rank. A recipe's steps do not depend on the number of ranks, so it gets
+    fewer if the cards are too few."""
+    nodes, ranks, warning = trainer.nodes or 1, processes_per_node(trainer), ""
+    if nodes * ranks > available:
+        warning = (
+            f"{name} has more ranks ({nodes * ranks}) than this machine has GPUs ({available}), so "
+            "its recipe runs with one rank per GPU and the same batch size"
+        )
+        nodes, ranks = 1, available
+        trainer = trainer.replace(nodes=nodes, processes_per_node=ranks)
+    return Request(
+        trainer=trainer,
+        use=Use.EXCLUSIVE,
+        nodes=nodes,
+        per_node=ranks,
+        # Without a request, a torch that cannot use the cards still trains on the CPU.
+        is_required=count_gpus(trainer) > 0,
+        warning=warning,
+    )
+
+
+def choose_cards(
+    request: Request, owner: str, gpus: Sequence[str], held: Collection[Grant]
+) -> Grant | None:
+    """The cards for a workload of `owner`, or None if it must wait for one of `held` to end. Not
+    even a shared card goes to the same owner twice, as for an evaluation beside its training."""
+    if not request.count:
+        return Grant(owner=owner, cards=request.pinned)
+    is_exclusive = request.use is Use.EXCLUSIVE
+    taken = {
+        card
+        for grant in held
+        if is_exclusive or grant.is_exclusive or grant.owner == owner
+        for card in grant.cards
+    }
+    load = Counter(card for grant in held for card in grant.cards)
+    free = sorted((card for card in gpus if card not in taken), key=lambda card: load[card])
+    if len(free) < request.count:
+        return None
+    return Grant(owner=owner, cards=tuple(free[: request.count]), is_exclusive=is_exclusive)
+
+
+def build_environment(
+    request: Request, grant: Grant, gpus: Sequence[str], node: int
+) -> dict[str, str]:
+    """The variables that show one node of a workload its GPUs."""
+    if request.use is Use.UNMANAGED:
+        return {}
+    own = grant.cards[node * request.per_node : (node + 1) * request.per_node]
+    others = [card for card in gpus if card not in own] if request.use is Use.SHARED else []
+    variables = {VISIBLE_ENV: ",".join([*own, *others])}
+    if request.is_required:
+        variables[contract.GPUS_ENV] = str(len(own))
+    return variables
+
+
+def list_requests(spec: TrainingSpec, available: int) -> Iterator[Request]:
+    """The request of each participant, and of the evaluator."""
+    for party in spec.parties:
+        yield build_request(party.name, spec.trainer_for(party), available)
+
+
+def must_take_turns(spec: TrainingSpec, available: int) -> bool:
+    """Whether a training's resident processes cannot all have their GPUs at once. As they keep them
+    while idle, the others would wait forever."""
+    if spec.pods != "Resident":
+        return False
+    requests = list(list_requests(spec, available))
+    needed = sum(request.count + len(request.pinned) for request in requests)
+    return needed > available and any(request.use is Use.EXCLUSIVE for request in requests)
