@@ -1,0 +1,1 @@
+"""Measures the recipes' peak memory per GPU in a simulation, beside `fedtrain plan`."""

@@ -1,0 +1,46 @@
+"""Prints the recipes' simulated peak memory per GPU, and exits with 1 if a row misses its limit.
+
+python -m benchmarks.gpu_memory                        # all rows, in several minutes
+python -m benchmarks.gpu_memory qwen-4bit --layers 2   # a quick look at one of them
+"""
+
+import argparse
+import sys
+
+from benchmarks.gpu_memory.measure import measure_peak
+from benchmarks.gpu_memory.rows import ROWS
+
+GIB = 2**30
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.gpu_memory",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(ROWS)}")
+    parser.add_argument("--layers", type=int, metavar="N", help="give each model only N layers")
+    options = parser.parse_args()
+    if unknown := set(options.rows) - ROWS.keys():
+        parser.error(f"{min(unknown)} is not one of {', '.join(ROWS)}")
+    if options.layers is not None and options.layers < 1:
+        parser.error("--layers must be 1 or more")
+    print("| Training, GiB per GPU | Simulated peak | Reserved | Limit | torchtune |")
+    print("|---|---|---|---|---|")
+    misses = []
+    for name in options.rows or ROWS:
+        row = ROWS[name].with_layers(options.layers) if options.layers else ROWS[name]
+        peak = measure_peak(row)
+        cells = [f"{size / GIB:.2f}" for size in peak]
+        print(f"| {row.title} | {' | '.join(cells)} | {row.limit or ''} | {row.torchtune or ''} |")
+        sys.stdout.flush()
+        if row.limit is not None and peak.allocated > row.limit * GIB:
+            misses.append(f"{name} needs more than {row.limit} GiB")
+    for miss in misses:
+        print(miss, file=sys.stderr)
+    return 1 if misses else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,91 @@
+"""Runs a row's recipe as rank 0 on a hollow simulated GPU, and prints its peaks as JSON.
+
+The recipe's own script loads the model, reads the records and trains a round of two steps, so the
+second one has the optimizer's state beside it. `replace_missing_parts` lists all that is not real.
+"""
+
+import contextlib
+import json
+import os
+import runpy
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import torch
+from torch.testing._internal.distributed.fake_pg import FakeStore
+
+from benchmarks.gpu_memory.checkpoint import write_checkpoint
+from benchmarks.gpu_memory.rows import Row
+from fedtrain import contract
+from fedtrain.distributed import collective
+from fedtrain.recipes.sft import recipe as sft
+from fedtrain.recipes.training import script, settings
+
+
+def write_records(row: Row, path: Path) -> None:
+    """Every other record is a token shorter, so that batches need padding and a mask."""
+    with path.open("w") as file:
+        for number in range(row.records * row.gpus):
+            words = [f"w{5 + (number + at) % 27}" for at in range(row.tokens - 1 - number % 2)]
+            record: dict[str, Any] = {"text": " ".join(words)}
+            if row.recipe.get("name") == "TextClassification":
+                record["label"] = row.recipe["labels"][number % 2]
+            elif row.recipe.get("name") == "TokenClassification":
+                record = {"tokens": words, "tags": [f"B-{row.recipe['labels'][0]}"] * len(words)}
+            print(json.dumps(record), file=file)
+
+
+@contextlib.contextmanager
+def replace_missing_parts(parameters: Mapping[str, Any]) -> Iterator[None]:
+    def read_tuning(name: str, _: object, **more: Any) -> settings.Tuning:
+        return settings.read_tuning(name, parameters, **more)
+
+    with (
+        # There is no task to bring the parameters, because it would hash the whole base model.
+        mock.patch.object(script, "read_tuning", read_tuning),
+        # The other ranks do not exist, and torch's fake process group cannot carry objects.
+        mock.patch.object(collective, "join", return_value=collective.SingleRank()),
+        # Weights without values would look as if the model had never learned its EOS token.
+        mock.patch.object(sft, "find_stops", lambda _, tokenizer: [tokenizer.eos_token_id]),
+    ):
+        yield
+
+
+def train(row: Row, folder: Path) -> None:
+    spec = row.build_spec()
+    assert spec.recipe is not None
+    write_checkpoint(row.config, folder / "base", torch.bfloat16 if row.lora else torch.float32)
+    write_records(row, folder / "train.jsonl")
+    os.environ.update({contract.BASE_ENV: str(folder / "base"), contract.DATA_ENV: str(folder)})
+    if row.gpus > 1:
+        os.environ.update(RANK="0", LOCAL_RANK="0", WORLD_SIZE=str(row.gpus))
+        torch.distributed.init_process_group("fake", rank=0, world_size=row.gpus, store=FakeStore())
+    sys.argv[1:] = spec.trainer_for(spec.participants[0]).args or []
+    with replace_missing_parts(spec.script_parameters), contextlib.redirect_stdout(sys.stderr):
+        runpy.run_module(spec.recipe.info.module, run_name="__main__")
+
+
+def main() -> None:
+    peaks: list[tuple[int, int]] = []
+    reset = torch.cuda.reset_peak_memory_stats
+
+    def note_peak(device: Any = None) -> None:
+        peaks.append((torch.cuda.max_memory_allocated(), torch.cuda.max_memory_reserved()))
+        reset(device)
+
+    # The recipe resets torch's counters for its own measurements, whose passes count here too.
+    with (
+        mock.patch.object(torch.cuda, "reset_peak_memory_stats", note_peak),
+        tempfile.TemporaryDirectory() as folder,
+    ):
+        train(Row(**json.loads(sys.argv[1])), Path(folder))
+    note_peak()
+    print(json.dumps([max(kind) for kind in zip(*peaks, strict=True)]))
+
+
+if __name__ == "__main__":
+    main()
