@@ -13,6 +13,7 @@ from torch.nn import functional
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, pad_records
+from fedtrain.recipes.training.loading import get_compute_dtype
 
 _INPUTS = {"input_ids", "attention_mask", "position_ids"}
 
@@ -70,14 +71,15 @@ def find_head(model: Any) -> Any:
     was_training = model.training
     model.eval()
     with torch.no_grad():
-        expected, _ = compute_logits(model, batch, None)
         try:
             found, _ = compute_logits(model, batch, head)
         except (IndexError, RuntimeError, ValueError):  # the model needs the batch's shape
             found = None
+        # This pass comes last, because FSDP needs a whole one to recover from one that failed.
+        expected, _ = compute_logits(model, batch, None)
     model.train(was_training)
     # Products of other shapes may round differently, by a unit in the last place or so.
-    tolerance = max(1e-4, 2 * torch.finfo(model.dtype).eps) * expected.norm()
+    tolerance = max(1e-4, 2 * torch.finfo(get_compute_dtype(model)).eps) * expected.norm()
     if found is not None and found.shape == expected.shape and found.dist(expected) <= tolerance:
         return head
     log("this model computes logits for all tokens, which takes more time and memory")

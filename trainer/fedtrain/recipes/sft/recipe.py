@@ -39,7 +39,7 @@ class SFT(Recipe):
         self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
     ) -> tuple[Any, Any]:
         model, tokenizer, missing = load_pretrained(
-            AutoModelForCausalLM, folder, tuning, _KIND, bf16=bf16 and rank is not None
+            AutoModelForCausalLM, folder, tuning, _KIND, bf16=bf16, frozen=rank is not None
         )
         kind = model.config.model_type
         if kind in MODEL_FOR_MASKED_LM_MAPPING_NAMES and not getattr(

@@ -61,7 +61,7 @@ class FrozenTextClassification(TextClassification):
         self._folder = folder
         self.classes, config = [one.strip() for one in self.args.labels], heads.load_config(folder)
         self._base, tokenizer, missing = load_pretrained(
-            AutoModel, folder, tuning, heads.KIND, bf16=False, config=config
+            AutoModel, folder, tuning, heads.KIND, bf16=False, frozen=True, config=config
         )
         if lost := [name for name in missing if not name.startswith("pooler.")]:
             raise unsupported_error(f"has no weights for {min(lost)}", heads.KIND)

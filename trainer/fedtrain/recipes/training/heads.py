@@ -17,6 +17,7 @@ from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.loading import (
     NO_CODE,
     explain_failure,
+    get_compute_dtype,
     limit_length,
     load_pretrained,
     unsupported_error,
@@ -62,7 +63,7 @@ def load_with_head(
     config.update(settings)
     options = {"config": config, "ignore_mismatched_sizes": True}
     model, tokenizer, missing = load_pretrained(
-        auto_class, folder, tuning, KIND, bf16=bf16 and rank is not None, **options
+        auto_class, folder, tuning, KIND, bf16=bf16, frozen=rank is not None, **options
     )
     head = _list_head_modules(model, missing)
     if needs_trained_head and (order is None or missing):
@@ -166,7 +167,7 @@ def check_padding(model: Any, tokenizer: Any) -> None:
             last = model(**inputs)[0][-1].float()
         outputs.append(last[:3] if last.ndim > 1 else last)
     model.train(was_training)
-    tolerance = 1e-3 if model.dtype == torch.float32 else 0.1
+    tolerance = 1e-3 if get_compute_dtype(model) == torch.float32 else 0.1
     if not outputs[0].dist(outputs[1]) <= tolerance * max(1.0, outputs[1].norm()):
         problem = f"is a {model.config.model_type} model, whose output changes with padding"
         raise unsupported_error(problem, KIND)
@@ -174,4 +175,5 @@ def check_padding(model: Any, tokenizer: Any) -> None:
 
 def _autocast(model: Any) -> torch.autocast:
     """Lets a head in float32 follow a body in bfloat16."""
-    return torch.autocast(model.device.type, torch.bfloat16, model.dtype == torch.bfloat16)
+    is_narrow = get_compute_dtype(model) == torch.bfloat16
+    return torch.autocast(model.device.type, torch.bfloat16, is_narrow)

@@ -10,6 +10,7 @@ import torch
 from transformers import AutoTokenizer, BitsAndBytesConfig
 
 from fedtrain.errors import ContractError
+from fedtrain.recipes.training.mapped_weights import keep_mapped
 from fedtrain.recipes.training.settings import Tuning
 
 NO_CODE: dict[str, Any] = {"trust_remote_code": False, "local_files_only": True}
@@ -24,7 +25,14 @@ def has_fast_bf16() -> bool:
 
 
 def load_pretrained(
-    auto_class: Any, folder: Path, tuning: Tuning, kind: str, *, bf16: bool, **options: Any
+    auto_class: Any,
+    folder: Path,
+    tuning: Tuning,
+    kind: str,
+    *,
+    bf16: bool,
+    frozen: bool,
+    **options: Any,
 ) -> tuple[Any, Any, set[str]]:
     """Load a model and its tokenizer, without running code or unpickling files from `folder`.
 
@@ -32,17 +40,20 @@ def load_pretrained(
 
     Args:
         kind: What the recipe needs, for errors; such as "a causal language model".
-        bf16: Whether to load the weights in bfloat16. Only frozen weights should be, because
-            bfloat16 would round small steps away.
+        bf16: Whether the device computes in bfloat16.
+        frozen: Whether the weights will stay as they are. Only then are they kept in bfloat16,
+            which would round small steps away. Otherwise, with `fsdp`, they get their dtype only
+            from `place_model`.
         options: Further arguments of `from_pretrained`.
 
     Raises:
         ContractError: The folder holds no such model (ModelUnsupported), or the model does not fit
             `tuning` (BadParameter).
     """
-    dtype = torch.bfloat16 if bf16 else torch.float32
+    dtype = torch.bfloat16 if bf16 and frozen else torch.float32
     options |= NO_CODE | (_build_4bit_options(dtype) if tuning.quantization else {})
-    with explain_failure(kind):
+    mapping = keep_mapped(folder) if tuning.fsdp and not frozen else contextlib.nullcontext()
+    with explain_failure(kind), mapping:
         model, report = auto_class.from_pretrained(
             folder, dtype=dtype, use_safetensors=True, output_loading_info=True, **options
         )
@@ -60,6 +71,12 @@ def explain_failure(kind: str) -> Iterator[None]:
     except (OSError, ValueError) as error:
         problem = f"cannot be loaded ({str(error).partition(chr(10))[0]})"
         raise unsupported_error(problem, kind) from error
+
+
+def get_compute_dtype(model: Any) -> torch.dtype:
+    """The dtype of `model`'s matrix products, which is autocast's where that is on."""
+    device = model.device.type
+    return torch.get_autocast_dtype(device) if torch.is_autocast_enabled(device) else model.dtype
 
 
 def limit_length(model: Any, max_length: int) -> int:

@@ -101,7 +101,7 @@ class Recipe(ABC):
         """A title, and lines that show the data's owner what the model learns of a record."""
 
     def inspect_model(self) -> None:  # noqa: B027
-        """Probe the model once it is on its device, and before it is sharded."""
+        """Probe the model once it is on its device; collective if it is sharded."""
 
     def prepare_records(self, records: TokenDataset, *, private: bool) -> Records:
         """What the model gets of the cached records; by default, their tokens."""

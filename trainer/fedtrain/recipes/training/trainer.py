@@ -28,7 +28,7 @@ from fedtrain.recipes.training.batches import (
 from fedtrain.recipes.training.packing import check_packing, pack_batch
 from fedtrain.recipes.training.recipe import Recipe, Sums
 from fedtrain.recipes.training.settings import Tuning
-from fedtrain.recipes.training.sharding import shard_model
+from fedtrain.recipes.training.sharding import place_model
 from fedtrain.recipes.training.time_limit import TimeLimit
 
 _MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
@@ -76,14 +76,11 @@ class RecipeTrainer(Trainer):
         )
         args._n_gpu = min(args.n_gpu, 1)  # several GPUs need several ranks, not DataParallel
         self._packing, self._sharded = packing, fsdp and args.world_size > 1
-        if not self._sharded:  # otherwise the whole model may not fit on the device
-            model.to(args.device)
-        recipe.inspect_model()
+        with place_model(model, args.device, sharded=self._sharded, bf16=bf16):
+            recipe.inspect_model()
+            if packing:
+                check_packing(model)
         self._filler = {**recipe.make_up(2), "labels": [IGNORED, IGNORED]}
-        if packing:
-            check_packing(model)
-        if self._sharded:
-            shard_model(model, args.device)
         self._time_limit = TimeLimit()
         callbacks = [self._time_limit, _LogCallback(self._time_limit)]
         super().__init__(

@@ -1,0 +1,79 @@
+"""The recipes on two GPUs, with FSDP and with DDP."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import torch
+
+from fedtrain.contract import BASE_ENV, DATA_ENV
+from fedtrain.recipes.training import script
+from tests.support.recipes.sft import Site, a_model, distance, write_script
+
+pytestmark = pytest.mark.gpu
+
+WATCH = """
+import torch
+from fedtrain.recipes.sft import pieces
+pieces._LOGITS_PER_PIECE = 2 * 32
+
+def watch(layer, given):
+    if isinstance(layer, torch.nn.Linear):
+        seen.add(f"<{layer.weight.dtype} on {given[0].device.type}>")
+
+def note_piece(*given, score=pieces.score_logits):
+    seen.add(f"<piece of {len(given[0])}>")
+    return score(*given)
+
+seen, pieces.score_logits = set(), note_piece
+torch.nn.modules.module.register_module_forward_pre_hook(watch)
+"""
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    if torch.cuda.device_count() < 2:
+        pytest.skip("needs two GPUs")
+    site = Site(tmp_path, monkeypatch)
+    yield site
+    site.exchange.stop()
+
+
+def train_alone_and_on_two(site: Site, *, bf16: bool, fsdp: bool) -> tuple[float, str]:
+    """The distance between the two updates, and the log of the two ranks."""
+    site.patch.setattr(script, "has_fast_bf16", lambda: bf16)
+    a_model(tie_word_embeddings=True).bfloat16().save_pretrained(site.base)
+    site.begin()
+    options = {"batchSize": 3, "packing": True}  # in the last step, one rank has no record
+    one, two = site.task(**options), site.task(1, 2, fsdp=fsdp, **options)
+    site.run(one)
+    ended = site.exchange.run(
+        write_script(site, bf16=bf16, setup=WATCH) + "print(*seen, flush=True)\n",
+        two,
+        processes=2,
+        arguments=[*site.words, "--micro-batch-size=1"],
+        env={BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"},
+    )
+    assert ended.code == 0, ended.log
+    assert "<piece of 2>" in ended.log
+    assert "on cpu>" not in ended.log
+    alone, shared = (site.exchange.receipt(task).metrics["loss"] for task in (one, two))
+    assert shared == pytest.approx(alone, rel=2e-2 if bf16 else 1e-5)
+    return distance(site.update(two), site.update(one)), ended.log
+
+
+def test_sharded_ranks_gather_bfloat16_and_never_run_the_model_on_the_cpu(site: Site) -> None:
+    if not torch.cuda.is_bf16_supported(including_emulation=False):
+        pytest.skip("needs a GPU with bfloat16")
+    apart, log = train_alone_and_on_two(site, bf16=True, fsdp=True)
+    assert apart < 0.2  # Adam magnifies rounding
+    assert "<torch.bfloat16 on cuda>" in log
+    assert "<torch.float32 on cuda>" not in log
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("fsdp", [True, False])
+def test_two_ranks_in_float32_train_as_one_does(site: Site, fsdp: bool) -> None:
+    apart, log = train_alone_and_on_two(site, bf16=False, fsdp=fsdp)
+    assert apart < 1e-3
+    assert "<torch.bfloat16 on cuda>" not in log
