@@ -4,8 +4,12 @@ The optimizer's tensors are named after the model's parameters. So a saved state
 again under another wrapper, and with another number of ranks. `assign` rebuilds the optimizer's
 state from saved values only. A trial step of the optimizer would create the state's structure, too,
 but would run the script's hooks.
+
+A script may move its model to another device after the state was restored, so the restored tensors
+follow their parameters there before the optimizer's next step.
 """
 
+import weakref
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,6 +18,11 @@ from torch import Tensor, nn
 
 from fedtrain.checkpoint.storage import CheckpointError
 from fedtrain.models.tensor_names import named_tensors
+
+_unused_slots: "weakref.WeakKeyDictionary[Any, list[tuple[Tensor, Any]]]" = (
+    weakref.WeakKeyDictionary()
+)
+"""For each optimizer, the restored (parameter, slot) pairs that it has not stepped with yet."""
 
 
 class NamedOptimizer:
@@ -36,10 +45,16 @@ class NamedOptimizer:
     def metadata(self) -> dict[str, Any]:
         """The optimizer's state without tensors: hyperparameters, numbers and placements."""
         layouts, others = {}, {}
+        unused = {(id(p), slot) for p, slot in _unused_slots.get(_unwrap(self._optimizer), ())}
         for name, parameter in self._parameters():
             for slot, value in self._optimizer.state.get(parameter, {}).items():
                 if isinstance(value, Tensor):
-                    with_parameter = value.device == parameter.device
+                    # Only what the optimizer itself keeps on the CPU, such as a count, stays there.
+                    with_parameter = (
+                        value.device == parameter.device
+                        or not value.is_cpu
+                        or (id(parameter), slot) in unused
+                    )
                     layouts[name, slot] = with_parameter, getattr(value, "placements", None)
                 else:
                     others[name, slot] = value
@@ -80,6 +95,8 @@ class NamedOptimizer:
             state[slot] = tensors[self._key(name, slot)]
         for (name, slot), value in metadata["others"].items():
             self._optimizer.state.setdefault(parameters[name], {})[slot] = value
+        slots = [(parameters[n], slot) for (n, slot), lie in metadata["lies"].items() if lie[0]]
+        _follow_parameters(_unwrap(self._optimizer), slots)
         if groups:
             if len(metadata["groups"]) != len(self._optimizer.param_groups):
                 raise CheckpointError(f"{self._part} has other groups of parameters")
@@ -129,6 +146,29 @@ def model_tensors(module: nn.Module) -> dict[str, Tensor]:
             seen.add(id(tensor))
             tensors[f"model/{name}"] = tensor.detach()
     return tensors
+
+
+def _unwrap(optimizer: Any) -> Any:
+    """The optimizer inside the wrappers of Accelerate and `rnd.private`."""
+    while isinstance(getattr(optimizer, "optimizer", None), torch.optim.Optimizer):
+        optimizer = optimizer.optimizer
+    return optimizer
+
+
+def _follow_parameters(optimizer: Any, slots: list[tuple[Tensor, Any]]) -> None:
+    """Move these slots of the state to their parameters' devices before the next step."""
+    if optimizer not in _unused_slots:
+        optimizer.register_step_pre_hook(_move_slots)
+    _unused_slots[optimizer] = slots
+
+
+def _move_slots(optimizer: Any, *_: Any) -> None:
+    slots = _unused_slots.get(optimizer, [])
+    while slots:
+        parameter, slot = slots.pop()
+        state = optimizer.state.get(parameter, {})
+        if isinstance(value := state.get(slot), Tensor) and value.device != parameter.device:
+            state[slot] = value.to(parameter.device)
 
 
 def _allocate(

@@ -71,4 +71,6 @@ def set_rng_states(states: Mapping[str, Any]) -> None:
 
         torch.set_rng_state(states["torch"])
         for device, state in enumerate(states.get("cuda", ())[: torch.cuda.device_count()]):
+            # Until CUDA starts, torch only queues this call, and an earlier seed would undo it.
+            torch.cuda.init()  # type: ignore[no-untyped-call]
             torch.cuda.set_rng_state(state, device)

@@ -68,24 +68,32 @@ class SecretStream:
 
 
 def reseed_generators(devices: Iterable[torch.device] = ()) -> None:
-    """Set the whole state of the global generators of Python, numpy and torch, for the CPU and for
-    `devices`, from the operating system.
+    """Set the whole state of the global generators of Python, numpy and torch, for the CPU, all
+    CUDA devices and other `devices`, from the operating system.
 
     Whoever can replay the dropout masks can tell that one more record has shifted them for all
-    later records, and on the CPU `torch.manual_seed` keeps only 32 bits.
+    later records, and on the CPU `torch.manual_seed` keeps only 32 bits. The whole state of
+    a CUDA generator (Philox) is a seed of 64 bits and an offset, of which 60 bits are drawn.
     """
     random.seed()  # without an argument it takes 624 words from the operating system
     np.random.seed(_draw_state())
     state = _HEAD + _draw_state().astype(np.uint64).tobytes()
     whole = bytearray(state + _BLANK_STATE[len(state) :])
     torch.set_rng_state(torch.frombuffer(whole, dtype=torch.uint8))
+    # The script may still move its model to any GPU, or augment its records there.
+    if torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
+        for generator in torch.cuda.default_generators:
+            # The offset must be a multiple of 4, and leave room to count.
+            generator.manual_seed(_draw_seed()).set_offset(_draw_seed() >> 4 << 2)
+    elif torch.cuda.is_available():
+        torch.cuda.manual_seed_all(_draw_seed())  # torch applies it when CUDA starts
     for device in devices:
-        seed, offset = struct.unpack("<QQ", os.urandom(16))
-        if device.type == "cuda":
-            generator = torch.cuda.default_generators[device.index].manual_seed(seed)
-            generator.set_offset(offset >> 4 << 2)  # a multiple of 4, with room to count
-        elif device.type != "cpu":
-            torch.get_device_module(device).manual_seed(seed)
+        if device.type not in ("cpu", "cuda"):
+            torch.get_device_module(device).manual_seed(_draw_seed())
+
+
+def _draw_seed() -> int:
+    return int.from_bytes(os.urandom(8))
 
 
 def _draw_state() -> NDArray[np.uint32]:
