@@ -17,7 +17,8 @@ import numpy as np
 import pytest
 
 from fedtrain import rounds
-from fedtrain.contract import SCRATCH_ENV, TASK_ENV, ModelRef
+from fedtrain.checkpoint import round_state
+from fedtrain.contract import SCRATCH_ENV, SCRATCH_EPHEMERAL_ENV, TASK_ENV, ModelRef
 from fedtrain.distributed.checkpoint_sync import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
@@ -402,6 +403,21 @@ def test_invalid_calls_are_refused(federation: Any, act: Any, reason: str) -> No
         act(next(loop))
     assert refused.value.reason == reason
     loop.close()  # type: ignore[attr-defined]
+
+
+def test_a_scratch_that_ends_with_the_pod_gets_checkpoints_only_if_torchrun_restarts(
+    site: Any, federation: Any, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(round_state, "_logged", set())
+    monkeypatch.setenv(SCRATCH_EPHEMERAL_ENV, "1")
+    monkeypatch.setenv("TORCHELASTIC_MAX_RESTARTS", "0")
+    site(stop=5)
+    site(stop=5)
+    assert checkpoints(federation) == []
+    assert "".join(capfd.readouterr()).count("no checkpoints are saved") == 1
+    monkeypatch.setenv("TORCHELASTIC_MAX_RESTARTS", "3")
+    site(stop=5)
+    assert site()[0] == {"step": 4}
 
 
 def test_outside_a_federation_every_call_is_allowed_and_nothing_is_saved(

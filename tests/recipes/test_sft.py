@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from torch.distributed.checkpoint import FileSystemReader
 
 from fedtrain import Round, hf
 from fedtrain.contract import BASE_ENV, DATA_ENV
@@ -110,6 +111,10 @@ def test_an_interrupted_round_resumes_from_its_checkpoint(site: Site) -> None:
     site.patch.setattr(RecipeTrainer, "training_step", fail_once)
     with pytest.raises(MemoryError):
         site.run(broken)
+    (folder,) = site.federation.scratch.glob("*/*/midround/*/*")
+    saved = FileSystemReader(folder).read_metadata().state_dict_metadata
+    assert saved
+    assert [name for name in saved if "lora_" not in name] == []
     site.run(resumed)
     assert steps == [0, 1, 2, 3, 2, 3, 4]
     assert np.array_equal(site.update(whole), site.update(resumed))

@@ -140,6 +140,7 @@ def test_a_participants_scratch_is_writable_and_in_its_own_pods_only():
         }  # fmt: skip
         assert mounts["scratch"] == {"name": "scratch", "mountPath": "/scratch"}
         assert environment_of(workload)["FEDTRAIN_SCRATCH"] == "/scratch"
+        assert "FEDTRAIN_SCRATCH_EPHEMERAL" not in environment_of(workload)
         seen.add((workload.key.role, own))
     assert seen == {
         (Role.TRAIN, "north-work"), (Role.TRAIN, "south-work"), (Role.EVALUATE, "north-work"),
@@ -151,6 +152,7 @@ def test_without_a_claim_the_scratch_goes_with_the_pod():
     volumes, mounts = volumes_of(workload)
     assert volumes["scratch"] == {"name": "scratch", "emptyDir": {}}
     assert mounts["scratch"]["mountPath"] == "/scratch"
+    assert environment_of(workload)["FEDTRAIN_SCRATCH_EPHEMERAL"] == "1"
     assert environment_of(workload)["FEDTRAIN_SCRATCH"] == "/scratch"
 
 

@@ -480,6 +480,8 @@ def _container_env(workload: Workload) -> list[Object]:
     # The prepare pod creates the training's folder, so it mounts the root of the exchange volume.
     below = f"/{workload.folder}" if workload.key.role is Role.PREPARE else ""
     own = environment(workload, contract.MOUNT + below)
+    if workload.has_scratch and workload.scratch is None:
+        own[contract.SCRATCH_EPHEMERAL_ENV] = "1"
     if workload.resident:
         host = f"{hub_name(workload.training)}.{workload.training.namespace}.svc"
         own[contract.HUB_ENV] = f"{host}:{contract.HUB_PORT}"

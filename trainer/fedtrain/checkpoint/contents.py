@@ -7,11 +7,14 @@ shards. Each rank saves its own copy of numpy arrays, and of objects such as sch
 import copy
 import sys
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint.storage import Checkpoint, CheckpointError, gather_results
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError
+
+if TYPE_CHECKING:
+    from fedtrain.checkpoint.base_tensors import BaseTensors
 
 
 class CheckpointContents:
@@ -19,10 +22,17 @@ class CheckpointContents:
 
     parts: torch optimizers of the model, or objects with state_dict and load_state_dict, by name.
     with_model: whether it also holds the model. groups: whether it restores hyperparameters too.
+    base: the model's frozen base, which it leaves out as far as that is safe.
     """
 
     def __init__(
-        self, model: Any, parts: Mapping[str, Any], *, with_model: bool = True, groups: bool = True
+        self,
+        model: Any,
+        parts: Mapping[str, Any],
+        *,
+        with_model: bool = True,
+        groups: bool = True,
+        base: "BaseTensors | None" = None,
     ) -> None:
         for name, part in parts.items():
             if not (hasattr(part, "state_dict") and hasattr(part, "load_state_dict")):
@@ -32,6 +42,7 @@ class CheckpointContents:
         self._model = model
         self._with_model = with_model
         self._groups = groups
+        self._base = base
         self._is_arrays = isinstance(model, Mapping)
         torch = None if self._is_arrays else sys.modules.get("torch")
         self._optimizers: dict[str, Any] = {}
@@ -48,8 +59,9 @@ class CheckpointContents:
 
     def collect(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """(tensors by name, this rank's own objects), the arguments for `storage.write`."""
-        tensors = self._model_tensors()
-        own: dict[str, Any] = {"arrays": None, "optimizers": {}, "parts": {}}
+        base = None if self._base is None else self._base.describe()
+        tensors = self._model_tensors(base)
+        own: dict[str, Any] = {"arrays": None, "optimizers": {}, "parts": {}, "base": base}
         if self._with_model and self._is_arrays:
             own["arrays"] = dict(self._model)
         for name, optimizer in self._optimizers.items():
@@ -70,7 +82,12 @@ class CheckpointContents:
         ):
             before = ", ".join([*own["optimizers"], *own["parts"]]) or "nothing"
             raise CheckpointError(f"it has different parts than the script passes: {before}")
-        tensors = self._model_tensors()
+        base = own.get("base")  # versions before 0.3.0 saved the whole model
+        if base is not None:
+            if self._base is None:
+                raise CheckpointError("it was saved for a model with an adapter")
+            self._base.check(base)
+        tensors = self._model_tensors(base)
         known = saved.list_tensors() if self._optimizers else {}
         for name, optimizer in self._optimizers.items():
             tensors |= optimizer.allocate(own["optimizers"][name], known)
@@ -95,12 +112,13 @@ class CheckpointContents:
 
         return restore
 
-    def _model_tensors(self) -> dict[str, Any]:
+    def _model_tensors(self, base: Mapping[str, Any] | None) -> dict[str, Any]:
         if self._is_arrays or not self._with_model:
             return {}
         from fedtrain.checkpoint.optimizer_tensors import model_tensors
 
-        return model_tensors(self._model)
+        left_out = set(() if base is None else base["left_out"])
+        return {n: one for n, one in model_tensors(self._model).items() if n not in left_out}
 
     def _load_parts(self, states: Mapping[str, Any]) -> None:
         before = {name: copy.deepcopy(part.state_dict()) for name, part in self._parts.items()}

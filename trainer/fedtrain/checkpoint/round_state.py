@@ -148,7 +148,7 @@ class RoundState:
         """
         folder = self.folder.parent / PERSONAL_FOLDER / f"{self.task.round}-{self.task.attempt}"
         if not self.persistent:
-            _log_once(f"{SCRATCH_ENV} is not set: the personal model is kept for this process only")
+            log_once(f"{SCRATCH_ENV} is not set: the personal model is kept for this process only")
         with _scratch_errors("StateNotSaved"):
             if folder.exists():
                 # The process that saved this folder died before it published its receipt.
@@ -212,7 +212,7 @@ class RoundStateWriter:
         task = round_state.task
         self._ranks = ranks or SingleRank()
         if feedback and not round_state.persistent and self._ranks.rank == 0:
-            _log_once(
+            log_once(
                 f"{SCRATCH_ENV} is not set: values that the codec leaves out of this update are "
                 "lost; give this participant a scratch volume"
             )
@@ -280,7 +280,7 @@ class RoundStateWriter:
                 shutil.rmtree(self._target)
             if first and (state or saved) and not self._round_state.persistent:
                 what = "rnd.state is" if state else "the participant's own tensors are"
-                _log_once(f"{SCRATCH_ENV} is not set: {what} kept for this process only")
+                log_once(f"{SCRATCH_ENV} is not set: {what} kept for this process only")
             if first and self._round_state.is_missing:
                 self._record_empty_start(has_state=bool(state or saved))
             if self._new_residual is not None:
@@ -318,7 +318,7 @@ def _record_empty(target: Path) -> None:
     try:
         missing_state.write_empty(target)
     except OSError as error:
-        _log_once(f"cannot record the empty state on {SCRATCH_ENV}: {error.strerror}")
+        log_once(f"cannot record the empty state on {SCRATCH_ENV}: {error.strerror}")
 
 
 def _write_state(folder: Path, state: State, saved: Sequence[SavedTensors]) -> str:
@@ -376,7 +376,8 @@ def _get_temporary_root() -> Path:
     return _temporary_root
 
 
-def _log_once(line: str) -> None:
+def log_once(line: str) -> None:
+    """Log a line about the scratch volume, unless this process has already logged it."""
     if line not in _logged:
         _logged.add(line)
         log(line)

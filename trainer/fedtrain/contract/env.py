@@ -9,6 +9,9 @@ ROOT_ENV = "FEDTRAIN_ROOT"
 SCRATCH_ENV = "FEDTRAIN_SCRATCH"
 """The participant's scratch folder; the folder outlives the pods if it is on a volume claim."""
 
+SCRATCH_EPHEMERAL_ENV = "FEDTRAIN_SCRATCH_EPHEMERAL"
+"""Set if the scratch folder ends with the pod, because the participant has no scratch claim."""
+
 LEDGER_ENV = "FEDTRAIN_LEDGER"
 """At a site, the participant's folder in a copy of the privacy ledger, from which the agent takes
 over the task's charges. Default: FEDTRAIN_SCRATCH."""

@@ -2,9 +2,10 @@
 
     $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/midround/<round>-<base digest>/<step>/
 
-A checkpoint holds the model, the optimizers, the script's other objects, every rank's random
-generators, and the last progress given to `rnd.step`. It belongs to a round and its global model,
-so every attempt at that round may use it. It is only a cache, and may be missing or damaged.
+A checkpoint holds the model without an adapter's frozen base, the optimizers, the script's other
+objects, every rank's random generators, and the last progress given to `rnd.step`. It belongs to a
+round and its global model, so every attempt at that round may use it. It is only a cache, and may
+be missing or damaged.
 
 All ranks save after the same step, which `fedtrain.distributed.checkpoint_sync` chooses.
 """
@@ -19,12 +20,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint import round_state, storage
 from fedtrain.checkpoint.contents import CheckpointContents
 from fedtrain.checkpoint.storage import Checkpoint, CheckpointError
-from fedtrain.contract import Exit, ParticipantTask
+from fedtrain.contract import SCRATCH_EPHEMERAL_ENV, Exit, ParticipantTask
 from fedtrain.distributed import collective
 from fedtrain.distributed.checkpoint_sync import SyncSteps
 from fedtrain.distributed.error_sync import SyncedRanks
@@ -36,7 +37,14 @@ from fedtrain.participant.sigterm import SigtermFlag
 from fedtrain.supervisor import outcome, trial_notes
 from fedtrain.supervisor.heartbeat import Heartbeat
 
+if TYPE_CHECKING:
+    from fedtrain.participant.frozen_base import FrozenBase
+
 DEFAULT_EVERY = timedelta(minutes=10)
+NO_CHECKPOINTS = (
+    "no checkpoints are saved, because the next attempt could not read them; to resume an "
+    "interrupted round, give this participant a scratch volume"
+)
 
 
 @dataclass(slots=True)
@@ -46,7 +54,7 @@ class Checkpointer:
     task: None outside a federation. There, and without a scratch volume, all calls work but nothing
     is saved. Nor is it with shared noise, where every attempt needs new draws. restart: loads the
     global model again and resets the optimizer. secret: the participant's secret for its random
-    seeds, see `fedtrain.participant.seeds`.
+    seeds, see `fedtrain.participant.seeds`. frozen: the base model below an adapter.
     """
 
     task: ParticipantTask | None
@@ -54,6 +62,7 @@ class Checkpointer:
     ranks: SyncedRanks
     restart: Callable[[], None] = lambda: None
     secret: str = ""
+    frozen: "FrozenBase | None" = None
     stopped: bool = False
     _folder: Path | None = None
     _metadata: dict[str, Any] = field(default_factory=dict)
@@ -75,7 +84,7 @@ class Checkpointer:
         if trial_notes.is_trial() and self.ranks.rank == 0:
             self._timer = trial_notes.StepTimer()
         task = self.task
-        if task is None or task.shared_noise is not None or not round_state.is_persistent():
+        if task is None or task.shared_noise is not None or not _can_resume():
             return
         digest = task.model.digest if task.model is not None else ""
         short = digest.partition(":")[2][:16] or "none"
@@ -98,13 +107,19 @@ class Checkpointer:
         if self._every_seconds <= 0 and self._every_steps <= 0:
             message = f"rnd.resume(every={every!r}): use a timedelta or a positive number of steps"
             raise ContractError("BadEvery", message)
-        self._contents = CheckpointContents(self.model, parts)
+        base = None if self.frozen is None else self.frozen.tensors
+        self._contents = CheckpointContents(self.model, parts, base=base)
         if self._folder is None:
+            is_wanted = self.task is not None and self.task.shared_noise is None
+            if is_wanted and self.ranks.rank == 0 and not trial_notes.is_trial():
+                round_state.log_once(NO_CHECKPOINTS)
             return {}
         if self.ranks.rank == 0:
             self._remove_stale()
         self._sigterm.install()
         self._beat(watched=False)
+        if base is not None:
+            base.begin()
         progress = self._restore_latest(self._contents)
         self._saved_at = time.monotonic()
         self._sync_steps.begin(self._steps)
@@ -179,10 +194,10 @@ class Checkpointer:
         except (TypeError, ValueError) as error:
             message = f"rnd.step(...): {error}; pass only JSON-serializable values"
             raise ContractError("BadProgress", message) from error
+        started = time.monotonic()
         tensors, contents = self._contents.collect()
         own = {"contents": contents, "generators": generators}
         metadata = {**self._metadata, "steps": self._steps, "progress": progress}
-        started = time.monotonic()
         try:
             target = self._folder / str(self._steps)
             storage.write(target, self.ranks, tensors=tensors, rank_objects=own, metadata=metadata)
@@ -228,6 +243,9 @@ class Checkpointer:
             self.restart()
             restore_hyperparameters()  # the script may have set them for this round
             raise
+        finally:
+            if self.frozen is not None:
+                self.frozen.on_resume(has_digests="base" in own["contents"])
         self._steps = int(saved.metadata["steps"])
         if saved.world == self.ranks.world:
             seeds.set_rng_states(own["generators"])
@@ -254,6 +272,17 @@ class Checkpointer:
 
     def _beat(self, *, watched: bool = True) -> None:
         self._heartbeat.beat(self._steps, watched=watched, saves=self._sigterm.installed)
+
+
+def _can_resume() -> bool:
+    """Whether a later process could read a checkpoint.
+
+    Kubernetes never restarts a participant's container, so a scratch folder that ends with its pod
+    is of use only if the script's own `torchrun --max-restarts` starts the ranks again.
+    """
+    has_restarts = os.environ.get("TORCHELASTIC_MAX_RESTARTS", "0") != "0"
+    is_lasting = has_restarts or not os.environ.get(SCRATCH_EPHEMERAL_ENV)
+    return round_state.is_persistent() and is_lasting
 
 
 @functools.cache

@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from fedtrain.checkpoint.base_tensors import BaseTensors
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.base_fingerprint import Fingerprint
@@ -26,12 +27,19 @@ _LARGEST_BUFFER = 1 << 20
 class FrozenBase:
     """The tensors of a PeftModel outside its adapter, for all tasks of one process.
 
-    All ranks must create it, and call its methods, together.
+    All ranks must create it, and call its methods, together. wrapped: the model that the script
+    passed to `rounds`, if that is not the PeftModel itself.
     """
 
-    def __init__(self, model: Any, adapter: Weights, ranks: SyncedRanks) -> None:
+    def __init__(
+        self, model: Any, adapter: Weights, ranks: SyncedRanks, wrapped: Any = None
+    ) -> None:
         self._model, self._adapter, self._ranks = model, adapter, ranks
-        self.fingerprint = take_fingerprint(self._find_parameters(), ranks)
+        parameters = self._find_parameters()
+        self.fingerprint = take_fingerprint(parameters, ranks)
+        self.tensors = BaseTensors(model if wrapped is None else wrapped, adapter, ranks)
+        # What an adapter replaces, such as a new head or the rows of new tokens, is often random.
+        self.tensors.always_save([p.tensor for p in parameters if p.replaced_rows or not p.is_used])
         self._baselines: dict[str, Baseline] = {}
         exchanged = {id(tensor) for tensor in adapter.tensors().values()}
         self._buffers: dict[str, tuple[TensorSlot, Tensor]] = {
@@ -52,6 +60,8 @@ class FrozenBase:
         """Raise DataError (BaseModelMismatch) if the federation began with another base model."""
         common = [name for name in self.fingerprint if name in expected]
         different = [name for name in common if not self.fingerprint[name].matches(expected[name])]
+        random = {*different, *_find_outliers(self.fingerprint, expected)}
+        self.tensors.always_save([p.tensor for p in self._find_parameters() if p.name in random])
         if len(common) < len(expected):
             missing = min(expected.keys() - common)
             self._ranks.log(
@@ -78,11 +88,20 @@ class FrozenBase:
         """Remember the parameters for `check_unchanged`."""
         self._baselines = take_baselines(self._find_parameters(), self._ranks.rank)
 
-    def on_resume(self) -> None:
-        """Accept the frozen values of a checkpoint, which another process has initialized."""
-        trainable = {name: one for name, one in self._baselines.items() if one.checksum is not None}
+    def on_resume(self, *, has_digests: bool) -> None:
+        """Accept the frozen values of a checkpoint that another process initialized differently.
+
+        has_digests: False for a checkpoint of a version before 0.3.0, which may differ anywhere.
+        """
+        ids = set(map(id, self.tensors.list_shared())) if has_digests else set()
+        shared = {one.name for one in self._find_parameters() if id(one.tensor) in ids}
+        kept = {
+            name: one
+            for name, one in self._baselines.items()
+            if one.checksum is not None or name in shared
+        }
         self.begin_round()
-        self._baselines |= trainable
+        self._baselines |= kept
 
     def check_unchanged(self) -> None:
         """Raise ContractError (TrainedOutsideAdapter) if the round changed a base parameter."""
@@ -121,6 +140,19 @@ class FrozenBase:
     def _find_parameters(self) -> list[BaseParameter]:
         reshard(self._model)
         return find_base_parameters(self._model, list(self._adapter.tensors().values()))
+
+
+def _find_outliers(own: Fingerprint, expected: Fingerprint) -> list[str]:
+    """The few tensors that differ slightly between two processes, as after resizing embeddings.
+
+    If many differ, the processes have only loaded the model in different precisions.
+    """
+    alike = [
+        name for name in own if name in expected and own[name].quantized == expected[name].quantized
+    ]
+    matrices = [name for name in alike if len(own[name].shape) > 1]
+    inexact = [name for name in matrices if own[name].sums != expected[name].sums]
+    return inexact if 2 * len(inexact) < len(matrices) else []
 
 
 def _is_small(buffer: Tensor) -> bool:

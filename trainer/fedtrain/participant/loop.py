@@ -149,7 +149,7 @@ def _split_models(
     if adapted is not None:
         from fedtrain.participant.frozen_base import FrozenBase
 
-        frozen = FrozenBase(adapted, weights, ranks)
+        frozen = FrozenBase(adapted, weights, ranks, model)
     for name, why in weights.skipped_buffers.items():
         ranks.log(f"buffer {name!r} {why}: it is not exchanged")
     return layers, frozen

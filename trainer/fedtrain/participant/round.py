@@ -61,7 +61,6 @@ class Round:
     _submit: Submit = field(repr=False)
     _correction: Correction = field(repr=False, default_factory=Correction)
     _private: "PrivateRound | None" = field(repr=False, default=None)
-    _on_resume: Callable[[], None] | None = field(repr=False, default=None)
     _started: float = field(repr=False, default_factory=time.monotonic)
 
     def submit(
@@ -282,8 +281,9 @@ class Round:
             for epoch in range(progress.get("epoch", 0), epochs):
 
         If an earlier attempt at this round left a checkpoint on the scratch volume, this restores
-        the model, `parts` and the random generators from it. A round with shared noise has no
-        checkpoints, because each attempt must draw again.
+        the model, `parts` and the random generators from it. An adapter's frozen base is not saved,
+        so it must be the same as in that attempt. A round with shared noise has no checkpoints,
+        because each attempt must draw again.
 
         Args:
             every: How often `step` saves a checkpoint, as a number of steps or a `timedelta`.
@@ -298,10 +298,7 @@ class Round:
                 raise ContractError("ResumedTooEarly", "call rnd.private before rnd.resume")
             if self._private.is_resumable:
                 parts[PRIVATE_KEY] = self._private
-        progress = self._checkpointer.resume(every, parts)
-        if self._on_resume is not None:
-            self._on_resume()
-        return progress
+        return self._checkpointer.resume(every, parts)
 
     def step(self, **progress: Any) -> None:
         """Report an optimizer step. Call it after each step, on all ranks.

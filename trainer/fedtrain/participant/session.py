@@ -195,14 +195,13 @@ class Session:
             final=final,
             unit=task.unit,
             _checkpointer=Checkpointer(
-                task, self.model, self.ranks, self._restart_round, self.secret
+                task, self.model, self.ranks, self._restart_round, self.secret, self.frozen
             ),
             _proximal=proximal,
             _personal=self.layers.personal,
             _submit=submit,
             _correction=correction,
             _private=self.private,
-            _on_resume=None if self.frozen is None else self.frozen.on_resume,
         )
 
     def _run_round(self, rnd: Round) -> Iterator[Round]:
