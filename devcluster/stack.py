@@ -93,6 +93,16 @@ def _loaded(build: images.Build, *, by_digest: bool = False) -> str:
     return name
 
 
+def build_on_trainer(context: pathlib.Path) -> None:
+    """Build a folder's Dockerfile with the trainer image as TRAINER, and keep only the latter.
+    Raises DevclusterError if a step fails."""
+    tag = "localhost/fedtrain/on-trainer:dev"
+    with lock.alone("images", seconds=3600):
+        images.build(images.Build(tag=_TRAINER, context=ROOT, target="trainer"))
+        images.build(images.Build(tag=tag, context=context, arguments=(f"TRAINER={_TRAINER}",)))
+        shell.run("buildah", "rmi", tag, seconds=300)
+
+
 def image_bytes(tag: str = _CONTROLLER) -> int:
     """The size of an unpacked image, in bytes."""
     name = shell.run("buildah", "from", "--pull-never", tag, seconds=120).strip()

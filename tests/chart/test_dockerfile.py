@@ -111,3 +111,11 @@ def test_the_context_holds_only_what_is_copied():
     assert all(any(c == one or c.startswith(f"{one}/") for c in copied) for one in allowed)
     for source in copied:
         assert any(source == one or source.startswith(f"{one}/") for one in allowed), source
+
+
+def test_the_images_with_torch_have_a_compiler_and_find_a_mounted_driver():
+    """tests/e2e/test_trainer_image.py builds the image, which takes too long for `make test`."""
+    lines = "\n".join(line for line in stage("torch").splitlines() if not line.startswith("#"))
+    assert {"gcc", "libc6-dev", "libibverbs1", "ibverbs-providers"} <= set(lines.split())
+    assert re.search(r"LD_LIBRARY_PATH=\S*/usr/local/nvidia/lib64", lines)
+    assert "NVIDIA_VISIBLE_DEVICES" not in lines, "pods without GPUs would see all of the node's"
