@@ -217,6 +217,9 @@ site:
   # Let participants' pods use cluster DNS, through which a script could leak data. If false, only
   # single-node participants can run.
   dns: true
+  # Let consents give pods the annotations, resource claims and IPC_LOCK that InfiniBand or RoCE
+  # need. NetworkPolicies don't cover such a network, so a script could leak data through it.
+  fastNetworks: false
   # The `fedtrain-site` PVC, which holds the site's models, outputs and privacy ledger. Helm keeps
   # it on uninstall.
   exchange:

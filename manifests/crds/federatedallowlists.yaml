@@ -133,6 +133,30 @@ spec:
                       type: string
                       description: 'RuntimeClass that the Jobs must use. Default: the Jobs must not
                         name one.'
+                    podAnnotations:
+                      maxProperties: 3
+                      type: object
+                      description: 'Annotations that the Jobs'' pods may have, with these values:
+                        the consent''s networks. This field and the next two count only if the chart''s
+                        site.fastNetworks is true.'
+                      additionalProperties:
+                        maxLength: 4096
+                        type: string
+                    resourceClaimTemplates:
+                      items:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                      maxItems: 16
+                      type: array
+                      description: ResourceClaimTemplates from which the Jobs' pods may get devices.
+                      x-kubernetes-list-type: atomic
+                    ipcLock:
+                      type: boolean
+                      description: Whether the Jobs may add the capability IPC_LOCK.
                   required:
                   - name
                   - image

@@ -556,7 +556,57 @@ spec:
                       type: string
                   trainer:
                     description: Fields of spec.trainer that a site sets itself, instead of the training.
+                      podAnnotations, resourceClaims and ipcLock need the chart's value site.fastNetworks.
                     properties:
+                      podAnnotations:
+                        maxProperties: 3
+                        type: object
+                        description: 'Annotations that attach further networks to the pods: k8s.v1.cni.cncf.io/networks
+                          (Multus), networking.gke.io/interfaces and networking.gke.io/default-interface.
+                          NetworkPolicies do not apply to these networks.'
+                        additionalProperties:
+                          maxLength: 4096
+                          type: string
+                      resourceClaims:
+                        items:
+                          description: Devices that each pod gets through dynamic resource allocation
+                            (DRA).
+                          properties:
+                            name:
+                              description: Name of the claim within the pod.
+                              example: hospital-a
+                              maxLength: 40
+                              minLength: 1
+                              pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                              title: name of lower-case letters, digits and -
+                              type: string
+                            resourceClaimTemplateName:
+                              description: ResourceClaimTemplate in the pod's namespace, from which
+                                each pod gets its own claim.
+                              example: hospital-a-data
+                              maxLength: 253
+                              minLength: 1
+                              pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                              title: name of a Kubernetes object
+                              type: string
+                          required:
+                          - name
+                          - resourceClaimTemplateName
+                          type: object
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-list-map-keys:
+                        - name
+                        x-kubernetes-list-type: map
+                        description: Devices, such as network cards or GPUs, that each pod gets through
+                          dynamic resource allocation. GPUs in a claim are not counted as ranks, so
+                          they need processesPerNode.
+                      ipcLock:
+                        type: boolean
+                        description: Whether the container keeps the capability IPC_LOCK, with which
+                          RDMA pins memory. Pod Security admits that only at the level privileged.
+                          As the pods do not run as root, a program also needs it as a file capability;
+                          a higher memlock limit on the node needs neither.
                       imagePullSecrets:
                         items:
                           description: A Secret with registry credentials in the namespace of the
@@ -652,6 +702,12 @@ spec:
                         x-kubernetes-int-or-string: true
                         description: 'Size of /dev/shm. Default: 64 MiB.'
                     type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .podAnnotations
+                      message: has a key that attaches no network; use only k8s.v1.cni.cncf.io/networks,
+                        networking.gke.io/default-interface, networking.gke.io/interfaces
+                      rule: '!has(self.podAnnotations) || self.podAnnotations.all(key, key in ["k8s.v1.cni.cncf.io/networks",
+                        "networking.gke.io/default-interface", "networking.gke.io/interfaces"])'
                     default: {}
                   folder:
                     maxLength: 1024
@@ -1203,8 +1259,58 @@ spec:
                           type: string
                       trainer:
                         description: Fields of spec.trainer that a site sets itself, instead of the
-                          training.
+                          training. podAnnotations, resourceClaims and ipcLock need the chart's value
+                          site.fastNetworks.
                         properties:
+                          podAnnotations:
+                            maxProperties: 3
+                            type: object
+                            description: 'Annotations that attach further networks to the pods: k8s.v1.cni.cncf.io/networks
+                              (Multus), networking.gke.io/interfaces and networking.gke.io/default-interface.
+                              NetworkPolicies do not apply to these networks.'
+                            additionalProperties:
+                              maxLength: 4096
+                              type: string
+                          resourceClaims:
+                            items:
+                              description: Devices that each pod gets through dynamic resource allocation
+                                (DRA).
+                              properties:
+                                name:
+                                  description: Name of the claim within the pod.
+                                  example: hospital-a
+                                  maxLength: 40
+                                  minLength: 1
+                                  pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                                  title: name of lower-case letters, digits and -
+                                  type: string
+                                resourceClaimTemplateName:
+                                  description: ResourceClaimTemplate in the pod's namespace, from
+                                    which each pod gets its own claim.
+                                  example: hospital-a-data
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                  title: name of a Kubernetes object
+                                  type: string
+                              required:
+                              - name
+                              - resourceClaimTemplateName
+                              type: object
+                            maxItems: 16
+                            type: array
+                            x-kubernetes-list-map-keys:
+                            - name
+                            x-kubernetes-list-type: map
+                            description: Devices, such as network cards or GPUs, that each pod gets
+                              through dynamic resource allocation. GPUs in a claim are not counted
+                              as ranks, so they need processesPerNode.
+                          ipcLock:
+                            type: boolean
+                            description: Whether the container keeps the capability IPC_LOCK, with
+                              which RDMA pins memory. Pod Security admits that only at the level privileged.
+                              As the pods do not run as root, a program also needs it as a file capability;
+                              a higher memlock limit on the node needs neither.
                           imagePullSecrets:
                             items:
                               description: A Secret with registry credentials in the namespace of
@@ -1300,6 +1406,13 @@ spec:
                             x-kubernetes-int-or-string: true
                             description: 'Size of /dev/shm. Default: 64 MiB.'
                         type: object
+                        x-kubernetes-validations:
+                        - fieldPath: .podAnnotations
+                          message: has a key that attaches no network; use only k8s.v1.cni.cncf.io/networks,
+                            networking.gke.io/default-interface, networking.gke.io/interfaces
+                          rule: '!has(self.podAnnotations) || self.podAnnotations.all(key, key in
+                            ["k8s.v1.cni.cncf.io/networks", "networking.gke.io/default-interface",
+                            "networking.gke.io/interfaces"])'
                         default: {}
                       folder:
                         maxLength: 1024

@@ -228,7 +228,8 @@ spec:
                     title: number of ranks
                     type: integer
                     description: 'Number of ranks in each pod. Default: one rank for each accelerator
-                      in resources.limits, or one rank without accelerators.'
+                      in resources.limits, or one rank without accelerators. Network devices and amounts
+                      of GPU memory do not count.'
                   resources:
                     description: Resources of each pod of a participant.
                     properties:
@@ -503,12 +504,66 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                     description: Volumes to mount in addition to those that fedtrain mounts itself.
+                  podAnnotations:
+                    maxProperties: 3
+                    type: object
+                    description: 'Annotations that attach further networks to the pods: k8s.v1.cni.cncf.io/networks
+                      (Multus), networking.gke.io/interfaces and networking.gke.io/default-interface.
+                      NetworkPolicies do not apply to these networks.'
+                    additionalProperties:
+                      maxLength: 4096
+                      type: string
+                  resourceClaims:
+                    items:
+                      description: Devices that each pod gets through dynamic resource allocation
+                        (DRA).
+                      properties:
+                        name:
+                          description: Name of the claim within the pod.
+                          example: hospital-a
+                          maxLength: 40
+                          minLength: 1
+                          pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                          title: name of lower-case letters, digits and -
+                          type: string
+                        resourceClaimTemplateName:
+                          description: ResourceClaimTemplate in the pod's namespace, from which each
+                            pod gets its own claim.
+                          example: hospital-a-data
+                          maxLength: 253
+                          minLength: 1
+                          pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                          title: name of a Kubernetes object
+                          type: string
+                      required:
+                      - name
+                      - resourceClaimTemplateName
+                      type: object
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
+                    description: Devices, such as network cards or GPUs, that each pod gets through
+                      dynamic resource allocation. GPUs in a claim are not counted as ranks, so they
+                      need processesPerNode.
+                  ipcLock:
+                    type: boolean
+                    description: Whether the container keeps the capability IPC_LOCK, with which RDMA
+                      pins memory. Pod Security admits that only at the level privileged. As the pods
+                      do not run as root, a program also needs it as a file capability; a higher memlock
+                      limit on the node needs neither.
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .hangTimeout
                   messageExpression: '"%s is zero; use 10s or more, or leave it out to wait without
                     limit".format([self.hangTimeout])'
                   rule: '!has(self.hangTimeout) || self.hangTimeout.matches(''[1-9]'')'
+                - fieldPath: .podAnnotations
+                  message: has a key that attaches no network; use only k8s.v1.cni.cncf.io/networks,
+                    networking.gke.io/default-interface, networking.gke.io/interfaces
+                  rule: '!has(self.podAnnotations) || self.podAnnotations.all(key, key in ["k8s.v1.cni.cncf.io/networks",
+                    "networking.gke.io/default-interface", "networking.gke.io/interfaces"])'
               recipe:
                 description: Fine-tunes the model in model.base without a script of your own. With
                   spec.adapters, the recipe trains a LoRA adapter, and otherwise all weights.
@@ -1129,7 +1184,8 @@ spec:
                           title: number of ranks
                           type: integer
                           description: 'Number of ranks in each pod. Default: one rank for each accelerator
-                            in resources.limits, or one rank without accelerators.'
+                            in resources.limits, or one rank without accelerators. Network devices
+                            and amounts of GPU memory do not count.'
                         resources:
                           description: Resources of each pod of a participant.
                           properties:
@@ -1406,6 +1462,55 @@ spec:
                           x-kubernetes-list-type: map
                           description: Volumes to mount in addition to those that fedtrain mounts
                             itself.
+                        podAnnotations:
+                          maxProperties: 3
+                          type: object
+                          description: 'Annotations that attach further networks to the pods: k8s.v1.cni.cncf.io/networks
+                            (Multus), networking.gke.io/interfaces and networking.gke.io/default-interface.
+                            NetworkPolicies do not apply to these networks.'
+                          additionalProperties:
+                            maxLength: 4096
+                            type: string
+                        resourceClaims:
+                          items:
+                            description: Devices that each pod gets through dynamic resource allocation
+                              (DRA).
+                            properties:
+                              name:
+                                description: Name of the claim within the pod.
+                                example: hospital-a
+                                maxLength: 40
+                                minLength: 1
+                                pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                                title: name of lower-case letters, digits and -
+                                type: string
+                              resourceClaimTemplateName:
+                                description: ResourceClaimTemplate in the pod's namespace, from which
+                                  each pod gets its own claim.
+                                example: hospital-a-data
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                title: name of a Kubernetes object
+                                type: string
+                            required:
+                            - name
+                            - resourceClaimTemplateName
+                            type: object
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-map-keys:
+                          - name
+                          x-kubernetes-list-type: map
+                          description: Devices, such as network cards or GPUs, that each pod gets
+                            through dynamic resource allocation. GPUs in a claim are not counted as
+                            ranks, so they need processesPerNode.
+                        ipcLock:
+                          type: boolean
+                          description: Whether the container keeps the capability IPC_LOCK, with which
+                            RDMA pins memory. Pod Security admits that only at the level privileged.
+                            As the pods do not run as root, a program also needs it as a file capability;
+                            a higher memlock limit on the node needs neither.
                       type: object
                       x-kubernetes-map-type: atomic
                       x-kubernetes-validations:
@@ -1413,6 +1518,11 @@ spec:
                         messageExpression: '"%s is zero; use 10s or more, or leave it out to wait
                           without limit".format([self.hangTimeout])'
                         rule: '!has(self.hangTimeout) || self.hangTimeout.matches(''[1-9]'')'
+                      - fieldPath: .podAnnotations
+                        message: has a key that attaches no network; use only k8s.v1.cni.cncf.io/networks,
+                          networking.gke.io/default-interface, networking.gke.io/interfaces
+                        rule: '!has(self.podAnnotations) || self.podAnnotations.all(key, key in ["k8s.v1.cni.cncf.io/networks",
+                          "networking.gke.io/default-interface", "networking.gke.io/interfaces"])'
                     recipe:
                       description: The recipe's settings that differ for one participant.
                       properties:
@@ -2696,7 +2806,8 @@ spec:
                             title: number of ranks
                             type: integer
                             description: 'Number of ranks in each pod. Default: one rank for each
-                              accelerator in resources.limits, or one rank without accelerators.'
+                              accelerator in resources.limits, or one rank without accelerators. Network
+                              devices and amounts of GPU memory do not count.'
                           resources:
                             description: Resources of each pod of a participant.
                             properties:
@@ -2975,6 +3086,55 @@ spec:
                             x-kubernetes-list-type: map
                             description: Volumes to mount in addition to those that fedtrain mounts
                               itself.
+                          podAnnotations:
+                            maxProperties: 3
+                            type: object
+                            description: 'Annotations that attach further networks to the pods: k8s.v1.cni.cncf.io/networks
+                              (Multus), networking.gke.io/interfaces and networking.gke.io/default-interface.
+                              NetworkPolicies do not apply to these networks.'
+                            additionalProperties:
+                              maxLength: 4096
+                              type: string
+                          resourceClaims:
+                            items:
+                              description: Devices that each pod gets through dynamic resource allocation
+                                (DRA).
+                              properties:
+                                name:
+                                  description: Name of the claim within the pod.
+                                  example: hospital-a
+                                  maxLength: 40
+                                  minLength: 1
+                                  pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                                  title: name of lower-case letters, digits and -
+                                  type: string
+                                resourceClaimTemplateName:
+                                  description: ResourceClaimTemplate in the pod's namespace, from
+                                    which each pod gets its own claim.
+                                  example: hospital-a-data
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                  title: name of a Kubernetes object
+                                  type: string
+                              required:
+                              - name
+                              - resourceClaimTemplateName
+                              type: object
+                            maxItems: 16
+                            type: array
+                            x-kubernetes-list-map-keys:
+                            - name
+                            x-kubernetes-list-type: map
+                            description: Devices, such as network cards or GPUs, that each pod gets
+                              through dynamic resource allocation. GPUs in a claim are not counted
+                              as ranks, so they need processesPerNode.
+                          ipcLock:
+                            type: boolean
+                            description: Whether the container keeps the capability IPC_LOCK, with
+                              which RDMA pins memory. Pod Security admits that only at the level privileged.
+                              As the pods do not run as root, a program also needs it as a file capability;
+                              a higher memlock limit on the node needs neither.
                         type: object
                         x-kubernetes-map-type: atomic
                         x-kubernetes-validations:
@@ -2982,6 +3142,12 @@ spec:
                           messageExpression: '"%s is zero; use 10s or more, or leave it out to wait
                             without limit".format([self.hangTimeout])'
                           rule: '!has(self.hangTimeout) || self.hangTimeout.matches(''[1-9]'')'
+                        - fieldPath: .podAnnotations
+                          message: has a key that attaches no network; use only k8s.v1.cni.cncf.io/networks,
+                            networking.gke.io/default-interface, networking.gke.io/interfaces
+                          rule: '!has(self.podAnnotations) || self.podAnnotations.all(key, key in
+                            ["k8s.v1.cni.cncf.io/networks", "networking.gke.io/default-interface",
+                            "networking.gke.io/interfaces"])'
                       data:
                         description: Data on which the evaluator measures the global models.
                         properties:
@@ -3958,6 +4124,12 @@ spec:
                 || p.trainer.env.all(e, !has(e.valueFrom))))))'
               message: volumes and env.valueFrom would read a site's Secrets and claims; remove them
                 if a participant has a site
+              fieldPath: .trainer
+            - rule: self.participants.all(p, !has(p.site) || (!has(self.trainer.podAnnotations) &&
+                !has(self.trainer.resourceClaims) && !has(self.trainer.ipcLock) && (!has(p.trainer)
+                || (!has(p.trainer.podAnnotations) && !has(p.trainer.resourceClaims) && !has(p.trainer.ipcLock)))))
+              message: at a site, only the data owner sets podAnnotations, resourceClaims and ipcLock;
+                move them to the participants that have no site
               fieldPath: .trainer
           status:
             description: The progress of the training, its metrics, and why it makes no progress.

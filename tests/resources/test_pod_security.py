@@ -41,7 +41,8 @@ def test_accepted_trainings_make_restricted_pods_only(count) -> None:
     for _, document in zip(range(count), accepted("pods"), strict=False):
         for made in workloads(training_of(document), parties=2):
             pod = pod_of(job_of(made))
-            assert list(offences(pod)) == [], document
+            is_exempt = made.trainer is not None and made.trainer.ipc_lock
+            assert list(offences(pod)) == (["capabilities"] if is_exempt else []), document
             pods += 1
     assert pods > 4 * count
 

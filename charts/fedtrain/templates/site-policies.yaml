@@ -64,6 +64,7 @@ spec:
   - name: refused
     expression: >-
       variables.template.metadata.filter(f, !(f in ['labels', 'creationTimestamp'
+      {{- if .Values.site.fastNetworks }}, 'annotations'{{ end }}
       ])).map(f, 'metadata.' + f) +
       variables.template.metadata.?labels.orValue({}).filter(f, !(f in [
         'app.kubernetes.io/managed-by', 'fedtrain.dev/site', 'fedtrain.dev/training',
@@ -74,6 +75,7 @@ spec:
         'containers', 'volumes', 'securityContext', 'automountServiceAccountToken', 'imagePullSecrets',
         'runtimeClassName', 'priorityClassName', 'nodeSelector', 'tolerations', 'schedulerName',
         'restartPolicy', 'terminationGracePeriodSeconds', 'enableServiceLinks', 'subdomain', 'dnsPolicy'
+        {{- if .Values.site.fastNetworks }}, 'resourceClaims'{{ end }}
       ])).map(f, 'spec.' + f) +
       variables.pod.?securityContext.orValue({}).filter(f, !(f in [
         'runAsNonRoot', 'seccompProfile', 'runAsUser', 'runAsGroup', 'fsGroup', 'fsGroupChangePolicy'
@@ -120,7 +122,11 @@ spec:
   - expression: >-
       !variables.container.?securityContext.?allowPrivilegeEscalation.orValue(true) &&
       variables.container.securityContext.?capabilities.?drop.orValue([]) == ['ALL'] &&
+      {{- if .Values.site.fastNetworks }}
+      variables.container.securityContext.capabilities.?add.orValue([]).all(c, c == 'IPC_LOCK')
+      {{- else }}
       !has(variables.container.securityContext.capabilities.add)
+      {{- end }}
     message: "spec.template.spec.containers[0].securityContext: must forbid privilege escalation and drop all capabilities"
   - expression: >-
       variables.pod.?volumes.orValue([]).all(volume,
@@ -201,6 +207,22 @@ spec:
       variables.entries.all(entry,
         variables.pod.?runtimeClassName.orValue('') == entry.?runtimeClassName.orValue(''))
     message: "spec.template.spec.runtimeClassName: must be the one that the allowlist has for the Job's consent"
+  # Without site.fastNetworks, the policy above refuses these three fields altogether.
+  - expression: >-
+      variables.entries.all(entry,
+        object.spec.template.?metadata.?annotations.orValue({}).all(key,
+          key in entry.?podAnnotations.orValue({}) &&
+          entry.podAnnotations[key] == object.spec.template.metadata.annotations[key]))
+    message: "spec.template.metadata.annotations: the allowlist does not have this annotation for the Job's consent"
+  - expression: >-
+      variables.entries.all(entry,
+        variables.pod.?resourceClaims.orValue([]).all(claim,
+          claim.?resourceClaimTemplateName.orValue('') in entry.?resourceClaimTemplates.orValue([])))
+    message: "spec.template.spec.resourceClaims: the allowlist does not have this template for the Job's consent"
+  - expression: >-
+      variables.entries.all(entry, entry.?ipcLock.orValue(false) ||
+        variables.pod.containers.all(c, !c.?securityContext.?capabilities.?add.hasValue()))
+    message: "spec.template.spec.containers[0].securityContext: the allowlist has no capability for the Job's consent"
   # A consent is named TRAINING.PARTICIPANT. No Job may mount the site's `privacy-ledgers`: each
   # gets a copy in `ledger-copies`. Agents before 0.3.0 keep their ledgers in `scratch` and `ledgers`.
   # `base` holds the base models that all trainings share, so no Job may write there.

@@ -50,6 +50,9 @@ spec:
         {{- with .Values.site.fsGroup }}
         - --fs-group={{ . }}
         {{- end }}
+        {{- if .Values.site.fastNetworks }}
+        - --fast-networks
+        {{- end }}
         {{- with .Values.site.proxy }}
         env:
         # The kubelet reads $$ as $, so each $ of a password is doubled.

@@ -63,6 +63,12 @@ def find_guessed(limits: Limits) -> str | None:
     return next((name for name in unknown if counts[name] > 1), next(iter(unknown), None))
 
 
+def find_sole_gpu(limits: Limits) -> str | None:
+    """The resource name of a pod's whole GPUs, if it has no other extended resource."""
+    names = list(_list_extended(limits))
+    return names[0] if len(names) == 1 and _WHOLE_GPUS.fullmatch(names[0]) else None
+
+
 def count_ranks_before_0_3(limits: Limits) -> int:
     """The default number of ranks in versions before 0.3.0, which took any extended resource for an
     accelerator. Their agents and consents still count this way."""

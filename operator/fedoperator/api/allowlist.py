@@ -9,6 +9,7 @@ from typing import Annotated
 from pydantic import Field
 
 from fedoperator.api.base import KEYED_BY_NAME, Model
+from fedoperator.api.fast_network import PodAnnotations
 from fedoperator.api.field_types import ObjectName
 
 KIND = "FederatedAllowlist"
@@ -49,6 +50,16 @@ class Entry(Model):
 
     runtime_class_name: ObjectName | None = None
     """RuntimeClass that the Jobs must use. Default: the Jobs must not name one."""
+
+    pod_annotations: PodAnnotations | None = None
+    """Annotations that the Jobs' pods may have, with these values: the consent's networks. This
+    field and the next two count only if the chart's site.fastNetworks is true."""
+
+    resource_claim_templates: Names | None = None
+    """ResourceClaimTemplates from which the Jobs' pods may get devices."""
+
+    ipc_lock: bool | None = None
+    """Whether the Jobs may add the capability IPC_LOCK."""
 
 
 class AllowlistSpec(Model):

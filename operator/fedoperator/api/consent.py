@@ -23,6 +23,7 @@ from fedoperator.api.base import (
     ShortText,
     StatusModel,
 )
+from fedoperator.api.fast_network import FastNetwork
 from fedoperator.api.field_types import (
     MetricName,
     ObjectName,
@@ -225,8 +226,9 @@ def _is_settable(name: str) -> bool:
     return re.fullmatch(_VARIABLE, name) is not None and not is_reserved_env(name)
 
 
-class SiteTrainer(Model):
-    """Fields of spec.trainer that a site sets itself, instead of the training."""
+class SiteTrainer(FastNetwork):
+    """Fields of spec.trainer that a site sets itself, instead of the training. podAnnotations,
+    resourceClaims and ipcLock need the chart's value site.fastNetworks."""
 
     image_pull_secrets: (
         Annotated[list[PullSecret], Field(max_length=8, json_schema_extra=KEYED_BY_NAME)] | None

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
+from fedoperator.api import fast_network
 from fedoperator.api.base import MessageText, Model, Rule, ShortText, StatusModel
 from fedoperator.api.trainer import TrainerFields
 
@@ -147,6 +148,13 @@ _PLAIN = (
 )
 
 
+_NO_FAST_NETWORK = "!has({0}.podAnnotations) && !has({0}.resourceClaims) && !has({0}.ipcLock)"
+
+
+def _names_fast_network(trainer: TrainerFields) -> bool:
+    return any(getattr(trainer, name) is not None for name in fast_network.FIELDS)
+
+
 def _is_plain(trainer: TrainerFields) -> bool:
     variables = trainer.env or []
     return not trainer.volumes and all(one.value_from is None for one in variables)
@@ -207,6 +215,18 @@ RULES = (
         message=(
             "volumes and env.valueFrom would read a site's Secrets and claims; remove them if a "
             "participant has a site"
+        ),
+    ),
+    Rule(
+        field="trainer",
+        cel=(
+            f"self.participants.all(p, !has(p.site) || ({_NO_FAST_NETWORK.format('self.trainer')} "
+            f"&& (!has(p.trainer) || ({_NO_FAST_NETWORK.format('p.trainer')}))))"
+        ),
+        check=lambda spec: not any(map(_names_fast_network, _site_trainers(spec))),
+        message=(
+            "at a site, only the data owner sets podAnnotations, resourceClaims and ipcLock; move "
+            "them to the participants that have no site"
         ),
     ),
 )

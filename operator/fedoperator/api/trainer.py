@@ -1,15 +1,15 @@
 """spec.trainer: how the pods of a participant run.
 
 It is a fixed set of fields rather than a pod template, so that every pod passes Pod Security
-*restricted*. Fields that a pod also has keep their names and meanings.
+*restricted*, unless it sets ipcLock. Fields that a pod also has keep their names and meanings.
 """
 
 from datetime import timedelta
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import ConfigDict, Field
 
-from fedoperator.api import accelerators
+from fedoperator.api import accelerators, fast_network
 from fedoperator.api.base import (
     ATOMIC,
     KEYED_BY_NAME,
@@ -219,10 +219,10 @@ class Topology(Model):
     scheduling.queueName and a ResourceFlavor whose topology has the node label as a level."""
 
 
-class TrainerFields(Model):
-    """The trainer: what runs at each participant. A participant may override any field."""
+class _UsualFields(Model):
+    """The fields that most trainers need. As a base class, they come first in the reference."""
 
-    rules = (
+    rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
             field="hangTimeout",
             cel="!has(self.hangTimeout) || self.hangTimeout.matches('[1-9]')",
@@ -267,7 +267,7 @@ class TrainerFields(Model):
 
     processes_per_node: Annotated[int, Field(ge=1, le=64, title="number of ranks")] | None = None
     """Number of ranks in each pod. Default: one rank for each accelerator in resources.limits, or
-    one rank without accelerators."""
+    one rank without accelerators. Network devices and amounts of GPU memory do not count."""
 
     resources: Resources | None = None
     """Resources of each pod of a participant."""
@@ -305,6 +305,12 @@ class TrainerFields(Model):
         Annotated[list[Volume], Field(max_length=16, json_schema_extra=KEYED_BY_NAME)] | None
     ) = None
     """Volumes to mount in addition to those that fedtrain mounts itself."""
+
+
+class TrainerFields(fast_network.FastNetwork, _UsualFields):
+    """The trainer: what runs at each participant. A participant may override any field."""
+
+    rules = (*_UsualFields.rules, *fast_network.FastNetwork.rules)
 
     @property
     def limits(self) -> accelerators.Limits:

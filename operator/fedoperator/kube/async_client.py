@@ -185,6 +185,8 @@ class AsyncKubeClient:
         kind, meta = document["kind"], document["metadata"]
         path = _path(kind, meta["namespace"])
         try:
+            if kind == "Job" and jobs.has_resource_claims(document):
+                await self._check_resource_claims(path, document)
             created = await self._post_with_quota_retry(path, document)
         except errors.AlreadyExists:
             existing = await self._api.request("GET", f"{path}/{meta['name']}")
@@ -194,15 +196,26 @@ class AsyncKubeClient:
             self._last_created[path] = int(created["metadata"]["resourceVersion"]), time.monotonic()
         return True
 
-    async def _post_with_quota_retry(self, path: str, document: Object) -> Object:
+    async def _check_resource_claims(self, path: str, job: Object) -> None:
+        """Reject a Job whose resource claims the API server would drop without a word."""
+        stored = await self._post_with_quota_retry(path, job, {"dryRun": "All"})
+        if not jobs.has_resource_claims(stored):
+            raise errors.RequestRejected(
+                "trainer.resourceClaims: this cluster has no dynamic resource allocation; use "
+                "Kubernetes 1.34 or later, or remove the field"
+            )
+
+    async def _post_with_quota_retry(
+        self, path: str, document: Object, query: dict[str, str] | None = None
+    ) -> Object:
         """POST an object, and retry once after a Conflict, which a concurrent quota update causes.
         A second Conflict counts as a rejection, so that only this object has to wait."""
         try:
-            return await self._api.request("POST", path, document)
+            return await self._api.request("POST", path, document, query)
         except errors.Conflict:
             pass
         try:
-            return await self._api.request("POST", path, document)
+            return await self._api.request("POST", path, document, query)
         except errors.Conflict as error:
             raise errors.RequestRejected(str(error)) from error
 

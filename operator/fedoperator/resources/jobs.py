@@ -1,7 +1,7 @@
 """Builds the Kubernetes objects of a workload: an Indexed Job, and whatever its pods need.
 
 Each object is created once and never updated. Every pod meets the *restricted* Pod Security
-Standard.
+Standard, unless its trainer sets ipcLock.
 """
 
 import json
@@ -178,7 +178,7 @@ def build_job(workload: Workload, controller_image: str) -> Object:
             "activeDeadlineSeconds": _time_limit(workload),
             "podFailurePolicy": {"rules": _failure_rules(key.role)},
             "template": {
-                "metadata": {"labels": labels} | _kueue_topology_annotation(workload),
+                "metadata": {"labels": labels} | _pod_annotations(workload),
                 "spec": {
                     **_pod_spec(workload, controller_image),
                     **_topology_spread(workload, labels),
@@ -253,6 +253,10 @@ def _scheduling_group(workload: Workload) -> Object:
     return {"schedulingGroup": {"podGroupName": workload.name}}
 
 
+def has_resource_claims(job: Object) -> bool:
+    return "resourceClaims" in job["spec"]["template"]["spec"]
+
+
 def has_pod_group(job: Object) -> bool:
     return "schedulingGroup" in job["spec"]["template"]["spec"]
 
@@ -303,13 +307,19 @@ def build_pod_group(job: Object) -> Object | None:
     }
 
 
+def _pod_annotations(workload: Workload) -> Object:
+    given = workload.trainer.pod_annotations if workload.trainer is not None else None
+    annotations = (given or {}) | _kueue_topology_annotation(workload)
+    return {"annotations": annotations} if annotations else {}
+
+
 def _kueue_topology_annotation(workload: Workload) -> Object:
     """The annotation by which Kueue places the pods of a Job near each other (KEP-2724)."""
     topology = workload.trainer.topology if workload.trainer is not None else None
     if topology is None or topology.by != "Queue":
         return {}
     name = f"kueue.x-k8s.io/podset-{topology.mode.lower()}-topology"
-    return {"annotations": {name: topology.key}}
+    return {name: topology.key}
 
 
 def _failure_rules(role: Role) -> list[Object]:
@@ -370,6 +380,7 @@ def _pod_spec(workload: Workload, controller_image: str) -> Object:
         "runtimeClassName",
         "priorityClassName",
         "schedulerName",
+        "resourceClaims",
     ):
         if given.get(name):
             pod[name] = given[name]
@@ -421,6 +432,11 @@ def _container(workload: Workload, controller_image: str, mounts: list[Object]) 
         container["resources"] = given["resources"]
     elif workload.key.role is Role.OPEN:
         container["resources"] = DEFAULT_RESOURCES
+    if trainer.resource_claims:
+        claims = [{"name": claim.name} for claim in trainer.resource_claims]
+        container["resources"] = {**container.get("resources", {}), "claims": claims}
+    if trainer.ipc_lock:
+        container["securityContext"]["capabilities"] = {"drop": ["ALL"], "add": ["IPC_LOCK"]}
     return container
 
 

@@ -5,11 +5,12 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import TypedDict, TypeVar
 
+from fedoperator.api import accelerators, fast_network
 from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.base import parse_duration
 from fedoperator.api.round import FederatedRound, OpeningStatus, ScoringStatus, TaskStatus
 from fedoperator.api.status import FetchedModel
-from fedoperator.api.trainer import TrainerFields, processes_per_node
+from fedoperator.api.trainer import Resources, TrainerFields, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
 from fedoperator.rounds import baseline_alone
 from fedoperator.rounds.observed import AttemptKey
@@ -127,8 +128,27 @@ def build_workload(
         secret=participant.identity.secret_name if participant.identity else None,
         site=participant.site,
     )
-    # A site checks every task's script against the consent, so its tasks must always name one.
-    return strip_script(found) if found.site is None else found
+    # A site checks every task's script and resources against the consent, and would ask its owner
+    # twice if they differed between tasks.
+    return _shrink_initialization(strip_script(found)) if found.site is None else found
+
+
+def _shrink_initialization(workload: Workload) -> Workload:
+    """Let a recipe make its initial model on a single GPU, on which it fits unless it is sharded.
+
+    A user's script may need all of its ranks, and so may a pod with other devices beside its GPUs.
+    """
+    recipe, trainer = workload.training.spec.recipe, workload.trainer
+    if workload.key.role is not Role.INIT or recipe is None or recipe.fsdp:
+        return workload
+    assert trainer is not None, "a participant makes the initial model"
+    gpu = accelerators.find_sole_gpu(trainer.limits)
+    if gpu is None or trainer.resources is None or trainer.has_fast_network:
+        return workload
+    requests = {name: n for name, n in (trainer.resources.requests or {}).items() if name != gpu}
+    resources = Resources(requests=requests or None, limits={**trainer.limits, gpu: 1})
+    single = trainer.replace(nodes=1, processes_per_node=1, resources=resources)
+    return replace(workload, trainer=single)
 
 
 def strip_script(workload: W) -> W:
@@ -142,7 +162,7 @@ def strip_script(workload: W) -> W:
 
 _SCRIPT_FIELDS = (
     *("command", "args", "env", "resources", "nodes", "processes_per_node", "volumes"),
-    *("hang_timeout", "shared_memory", "topology"),
+    *("hang_timeout", "shared_memory", "topology", *fast_network.FIELDS),
 )
 """Fields of a trainer that only the user's script needs."""
 

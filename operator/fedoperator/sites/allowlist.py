@@ -14,6 +14,7 @@ from fedoperator.resources.metadata import Object
 from fedoperator.sites import consent_check
 
 _LISTS = ("readOnlyClaims", "writableClaims", "secrets", "imagePullSecrets")
+_TEMPLATES = "resourceClaimTemplates"
 
 
 def derive_entries(consents: Iterable[Object], now: datetime) -> list[Entry]:
@@ -42,10 +43,9 @@ def _allows_image(spec: ConsentSpec, now: datetime) -> bool:
 def _merge_entries(allowed: Entry, trial: Entry) -> Entry:
     """A consent has one entry with one image, so a trial of another image takes its place for a
     while. That image must not get the claims and Secrets that only the allowed one has."""
-    is_same = (allowed.image, allowed.runtime_class_name) == (trial.image, trial.runtime_class_name)
-    if allowed == trial or not is_same:
-        return trial
     own, other = allowed.to_dict(), trial.to_dict()
+    if own == other or any(own.get(name) != other.get(name) for name in {*own, *other} - {*_LISTS}):
+        return trial
     lists = {name: list(dict.fromkeys(own[name] + other[name])) for name in _LISTS}
     return Entry.model_validate(own | lists)
 
@@ -84,12 +84,16 @@ def _covers(entry: Object, wanted: Object) -> bool:
         entry["image"] == wanted["image"]
         and entry.get("runtimeClassName") == wanted.get("runtimeClassName")
         and all(listed[name].issuperset(wanted[name]) for name in _LISTS)
+        and entry.get("podAnnotations", {}).items() >= wanted.get("podAnnotations", {}).items()
+        and set(entry.get(_TEMPLATES, ())).issuperset(wanted.get(_TEMPLATES, ()))
+        and (entry.get("ipcLock", False) or "ipcLock" not in wanted)
     )
 
 
 def _make_entry(metadata: Object, spec: ConsentSpec) -> Entry:
     assert spec.allow is not None
     give = spec.give
+    templates = [one.resource_claim_template_name for one in give.trainer.resource_claims or []]
     return Entry(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -99,4 +103,7 @@ def _make_entry(metadata: Object, spec: ConsentSpec) -> Entry:
         secrets=[] if give.identity is None else [give.identity.secret_name],
         image_pull_secrets=[secret.name for secret in give.trainer.image_pull_secrets or []],
         runtime_class_name=give.trainer.runtime_class_name,
+        pod_annotations=give.trainer.pod_annotations or None,
+        resource_claim_templates=templates or None,
+        ipc_lock=give.trainer.ipc_lock or None,
     )

@@ -124,7 +124,7 @@ class Hospital:
             cluster=SimpleNamespace(create=lambda job, _: made.append(job)),
             call=lambda *_, **__: None,
         )
-        jobs = JobRunner(namespace, "hospital-a", Security(fs_group=65532))
+        jobs = JobRunner(namespace, "hospital-a", Security(fs_group=65532), has_fast_networks=True)
         jobs.start(offer or an_offer(), consent_check.parse_consent(name, document)[0])
         return json.loads(json.dumps(made[0]))
 

@@ -45,6 +45,7 @@ def _of_the_pod() -> Iterator[tuple[str, Spec]]:
         "ports": [{"containerPort": 1, "hostPort": 1}],
         "envFrom": [{"secretRef": {"name": "others"}}],
         "annotations": {"container.apparmor.security.beta.kubernetes.io/train": "unconfined"},
+        "podAnnotations": {"container.apparmor.security.beta.kubernetes.io/train": "unconfined"},
         "labels": {"fedtrain.dev/participant": "south"},
         "podTemplate": {"spec": {"hostNetwork": True}},
         "affinity": {},

@@ -29,6 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         folder=options.folder,
         secret=options.secret,
         security=security if group is None else Security(fs_group=group),
+        has_fast_networks=options.fast_networks,
     )
     try:
         run_in_cluster.run(site)
@@ -48,6 +49,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--secret", type=Path, required=True, help="folder with the site's `key`, and `ca.crt`")
     group = "group of the files on the claim; default: the cluster chooses users and groups"
     add("--fs-group", type=int, help=group)
+    networks = "let consents give pod annotations, resource claims and IPC_LOCK"
+    add("--fast-networks", action="store_true", help=networks)
     add("--log-level", default="INFO", help="DEBUG, INFO, WARNING or ERROR (%(default)s)")
     return parser
 

@@ -35,6 +35,7 @@ class ClusterOptions:
         folder: Where the agent's PVC is mounted.
         secret: The mounted Secret, with the site's `key` and optionally the only trusted `ca.crt`.
         security: The user and groups of the pods that the agent starts.
+        has_fast_networks: Whether consents may give pod annotations, resource claims and IPC_LOCK.
     """
 
     url: str
@@ -43,6 +44,7 @@ class ClusterOptions:
     folder: Path
     secret: Path
     security: Security
+    has_fast_networks: bool = False
 
 
 class LogTerminal(Terminal):
@@ -78,9 +80,16 @@ def run(options: ClusterOptions) -> None:
         coordinator = Coordinator(options.url, lambda: agent.trainings)
         agent: Agent = Agent(
             folder=folder,
-            runner=JobRunner(namespace, options.name, options.security),
+            runner=JobRunner(
+                namespace,
+                options.name,
+                options.security,
+                has_fast_networks=options.has_fast_networks,
+            ),
             client=client,
-            consents=ClusterConsentStore(namespace, folder, coordinator),
+            consents=ClusterConsentStore(
+                namespace, folder, coordinator, has_fast_networks=options.has_fast_networks
+            ),
             terminal=LogTerminal(folder.root),
             requests=PendingRequests(signals.wake),
             transfers=Transfers(client, folder),

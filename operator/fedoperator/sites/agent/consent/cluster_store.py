@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from datetime import datetime
 
-from fedoperator.api import API_VERSION
+from fedoperator.api import API_VERSION, fast_network
 from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
 from fedoperator.api.consent import (
     KIND,
@@ -30,11 +30,18 @@ from fedtrain.contract import ParticipantTask, Role, strategy_info
 
 
 class ClusterConsentStore:
-    """Creates a FederatedConsent for each participant, and writes its status."""
+    """Creates a FederatedConsent for each participant, and writes its status.
+    `has_fast_networks` is the chart's site.fastNetworks."""
 
     def __init__(
-        self, namespace: NamespaceCache, folder: RunDir, coordinator: Coordinator | None = None
+        self,
+        namespace: NamespaceCache,
+        folder: RunDir,
+        coordinator: Coordinator | None = None,
+        *,
+        has_fast_networks: bool = False,
     ) -> None:
+        self._has_fast_networks = has_fast_networks
         self._coordinator = coordinator or Coordinator()
         self._namespace = namespace
         self._folder = folder
@@ -77,7 +84,10 @@ class ClusterConsentStore:
         return []  # the image's digest covers them
 
     def list_unmet(self, offer: Offer, give: SiteSettings) -> list[str]:
-        unmet = _unmet_requirements(offer, ConsentSpec(give=give))
+        unmet = [
+            *self._check_fast_network(give),
+            *_unmet_requirements(offer, ConsentSpec(give=give)),
+        ]
         return [*unmet, *privacy_ledgers.check_start(self._folder, offer, give)]
 
     def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
@@ -107,6 +117,7 @@ class ClusterConsentStore:
         self._write(document, parse_consent(name, document)[0].status.replace(log=mark))
 
     def _find_unmet(self, offer: Offer, document: Object, spec: ConsentSpec) -> Iterator[str]:
+        yield from self._check_fast_network(spec.give)
         yield from _unmet_requirements(offer, spec)
         # This is no violation, which would stop running Jobs: the allowlist is written a moment
         # after the consent, or after the upgrade that introduces it.
@@ -114,6 +125,10 @@ class ClusterConsentStore:
             yield "the site's allowlist does not match the consent; run `fedtrain allowlist`"
         consents = (parse_consent(*item)[0] for item in self._namespace.consents.items())
         yield from privacy_ledgers.check_start(self._folder, offer, spec.give, consents)
+
+    def _check_fast_network(self, give: SiteSettings) -> Iterator[str]:
+        if give.trainer.has_fast_network and not self._has_fast_networks:
+            yield fast_network.OFF_AT_SITE
 
     def _create(self, name: str) -> None:
         metadata = {"name": name, "namespace": self._namespace.name}

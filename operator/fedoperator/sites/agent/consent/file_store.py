@@ -38,6 +38,10 @@ from fedtrain.contract import DATA_ENV, is_disk_full
 EDIT_GRACE = 2.0
 """Seconds until a file counts as deleted or invalid, because editors save in several steps."""
 
+_NEEDS_KUBERNETES = (
+    "podAnnotations, resourceClaims and ipcLock need Kubernetes; remove them from spec.give.trainer"
+)
+
 
 @dataclass(slots=True)
 class FileConsentStore:
@@ -222,6 +226,7 @@ class FileConsentStore:
         site = RunDir(self.folder.parent)
         return [
             *check_answers(offer.trainer, give),
+            *([_NEEDS_KUBERNETES] if give.trainer.has_fast_network else ()),
             *self._check_roster(offer),
             *shared_noise.check_task(offer.task, self._find_terms(offer)),
             *(check_base_copy(offer) if give.base_folder is None else ()),

@@ -221,6 +221,14 @@ def _describe_cluster_settings(give: SiteSettings) -> Iterator[Row]:
         yield "Scratch", f"the claim {give.scratch.claim_name}"
     if give.identity is not None:
         yield "Identity", f"the Secret {give.identity.secret_name}"
+    if annotations := give.trainer.pod_annotations:
+        networks = quote_all([f"{key}={value}" for key, value in annotations.items()])
+        yield "Networks", f"{networks}. NetworkPolicies do not keep data from leaving over them."
+    if claims := give.trainer.resource_claims:
+        templates = ", ".join(claim.resource_claim_template_name for claim in claims)
+        yield "Devices", f"from {templates}. NetworkPolicies do not cover network cards among them."
+    if give.trainer.ipc_lock:
+        yield "Capability", "IPC_LOCK"
 
 
 def _describe_protection(allow: Permissions, context: RequestContext) -> str:

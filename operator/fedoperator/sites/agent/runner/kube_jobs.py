@@ -8,9 +8,10 @@ from collections.abc import Container, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from fedoperator.api import API_VERSION
+from fedoperator.api import API_VERSION, fast_network
 from fedoperator.api.consent import KIND
 from fedoperator.api.training import Security
+from fedoperator.kube import errors
 from fedoperator.resources import job_status, jobs, labels
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.site_protocol import InvalidOffer, Offer
@@ -22,9 +23,18 @@ from fedoperator.sites.consent_check import Consent, parse_consent
 
 
 class JobRunner:
-    """Starts and stops the Jobs of the site `site`; `security` sets their user and groups."""
+    """Starts and stops the Jobs of the site `site`; `security` sets their user and groups.
+    `has_fast_networks` is the chart's site.fastNetworks."""
 
-    def __init__(self, namespace: NamespaceCache, site: str, security: Security) -> None:
+    def __init__(
+        self,
+        namespace: NamespaceCache,
+        site: str,
+        security: Security,
+        *,
+        has_fast_networks: bool = False,
+    ) -> None:
+        self._has_fast_networks = has_fast_networks
         self._namespace = namespace
         self._site = site
         self._security = security
@@ -43,6 +53,9 @@ class JobRunner:
         return self._statuses
 
     def start(self, offer: Offer, consent: Consent) -> None:
+        # A trial starts even if its consent has unmet requirements.
+        if consent.spec.give.trainer.has_fast_network and not self._has_fast_networks:
+            raise errors.RequestRejected(fast_network.OFF_AT_SITE)
         owner = self._namespace.consents[consent.name]["metadata"]["uid"]
         workload = build_pod_workload(
             offer, consent.spec.give, self._namespace.name, self._security

@@ -1,0 +1,82 @@
+"""At a site, only the owner gives pods a fast network, and only if the chart allows it."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from fedoperator.api.consent import SiteSettings
+from fedoperator.api.training import Security
+from fedoperator.kube import errors
+from fedoperator.resources.site_protocol import InvalidOffer, Offer
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites import allowlist
+from fedoperator.sites.agent.consent import request_text
+from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.consent_check import Consent, find_violations
+from tests.support.resources.fast_network import FAST
+from tests.support.sites.offers import NOW, a_consent, an_offer
+
+each_field = pytest.mark.parametrize("field", FAST)
+
+
+def giving(**trainer) -> Consent:
+    consent = a_consent()
+    give = SiteSettings.model_validate({"trainer": trainer, "scratch": {"claimName": "scratch"}})
+    return replace(consent, spec=consent.spec.replace(give=give))
+
+
+def as_stored(consent: Consent) -> dict:
+    return {**consent.to_object(), "metadata": {"name": consent.name, "uid": "1"}}
+
+
+def list_unmet(folder, consent: Consent, listed: Consent, *, is_on: bool) -> list[str]:
+    entries = allowlist.derive_entries([as_stored(listed)], NOW)
+    namespace = SimpleNamespace(
+        consents={consent.name: as_stored(consent)}, allowlist=allowlist.make_allowlist(entries)
+    )
+    store = ClusterConsentStore(namespace, RunDir(folder), has_fast_networks=is_on)
+    decision = store.check(an_offer(), NOW, is_newest=False)
+    assert not decision.violations
+    return list(decision.unmet)
+
+
+@each_field
+def test_a_coordinator_cannot_ask_for(field):
+    offer = an_offer(**{field: FAST[field]})
+    with pytest.raises(InvalidOffer, match="the site decides this"):
+        Offer.from_document(offer.to_document())
+    assert "a consent cannot allow this field" in find_violations(giving(**FAST), offer, NOW)[0]
+
+
+@each_field
+def test_a_task_waits_until_the_chart_and_the_allowlist_have(field, tmp_path):
+    consent = giving(**{field: FAST[field]})
+    assert list_unmet(tmp_path, consent, consent, is_on=True) == []
+    (message,) = list_unmet(tmp_path, consent, consent, is_on=False)
+    assert "site.fastNetworks" in message
+    (message,) = list_unmet(tmp_path, consent, giving(), is_on=True)
+    assert "fedtrain allowlist" in message
+
+
+@each_field
+def test_without_the_charts_value_not_even_a_trial_starts_with(field):
+    runner = JobRunner(SimpleNamespace(), "hospital-a", Security())
+    with pytest.raises(errors.RequestRejected, match=r"site\.fastNetworks"):
+        runner.start(replace(an_offer(), trial_seconds=60), giving(**{field: FAST[field]}))
+
+
+@each_field
+def test_a_site_without_kubernetes_refuses(field, tmp_path):
+    store = FileConsentStore(tmp_path / "consents")
+    (message,) = store.list_unmet(an_offer(), giving(**{field: FAST[field]}).spec.give)
+    assert "need Kubernetes" in message
+
+
+@pytest.mark.parametrize("describe", [request_text.describe_request, request_text.describe_trial])
+def test_the_question_shows_what_the_pods_get(describe):
+    consent = giving(**FAST)
+    text = "\n".join(describe(consent, consent.spec, on_cluster=True))
+    assert all(word in text for word in ("infiniband", "rdma", "IPC_LOCK", "NetworkPolicies"))
