@@ -1,8 +1,25 @@
 """Tests which resources count as accelerators, and what pods and sites are told about them."""
 
+import json
+
 import pytest
 
+from fedoperator.api import API_VERSION, rank_warnings
 from fedoperator.api.trainer import Trainer, count_gpus, processes_per_node
+from fedoperator.cli import main
+from fedoperator.resources.site_protocol import Offer
+from fedoperator.sites.consent_check import find_violations
+from fedtrain import contract
+from fedtrain.contract import Role
+from tests.support.api.mistakes.recipes import with_recipe
+from tests.support.api.mistakes.sites import with_a_site
+from tests.support.resources.rendering import job_of, pod_of, training_of, workloads
+from tests.support.rounds.simulator import a_cluster, a_spec, a_training
+from tests.support.sites.offers import NOW, a_consent, an_offer
+
+WITH_EFA = {"nvidia.com/gpu": 1, "vpc.amazonaws.com/efa": 4}
+WITH_SRIOV = {"nvidia.com/gpu": 8, "mellanox.com/sriov_rdma": 2}
+GUESSED = {"image": "a", "command": ["a"], "resources": {"limits": {"example.com/chip": 4}}}
 
 
 def a_trainer(limits: dict, **fields) -> Trainer:
@@ -37,3 +54,107 @@ def test_only_accelerators_count_as_ranks_and_only_sure_devices_as_gpus(limits, 
     trainer = a_trainer(limits)
     assert processes_per_node(trainer) == ranks
     assert count_gpus(trainer) == gpus
+
+
+def a_document(**spec) -> dict:
+    about = {"apiVersion": API_VERSION, "kind": "FederatedTraining"}
+    return {**about, "metadata": {"name": "digits"}, "spec": a_spec(2) | spec}
+
+
+def a_workload(role: Role, **spec):
+    return next(one for one in workloads(training_of(a_document(**spec))) if one.key.role is role)
+
+
+def read_env(workload) -> dict:
+    (container,) = pod_of(job_of(workload))["spec"]["containers"]
+    return {one["name"]: one.get("value") for one in container["env"]}
+
+
+@pytest.mark.parametrize(
+    ("limits", "ranks", "expected"),
+    [
+        (WITH_SRIOV, None, "8"),
+        ({"nvidia.com/gpu": 1}, 4, "1"),
+        ({"nvidia.com/gpu": 4}, 1, "1"),
+        ({"nvidia.com/mig-1g.10gb": 2}, None, "1"),
+        ({"google.com/tpu": 4}, None, None),
+        ({"cpu": 4}, 4, None),
+    ],
+)
+def test_a_pod_is_told_the_gpus_that_it_must_see(limits, ranks, expected):
+    trainer = GUESSED | {"resources": {"limits": limits}, "processesPerNode": ranks}
+    assert read_env(a_workload(Role.TRAIN, trainer=trainer)).get(contract.GPUS_ENV) == expected
+    assert contract.GPUS_ENV not in read_env(a_workload(Role.OPEN, trainer=trainer))
+
+
+@pytest.mark.parametrize(
+    ("limits", "sent"), [(WITH_EFA, 1), (WITH_SRIOV, 8), ({"nvidia.com/gpu": 8}, None), ({}, None)]
+)
+def test_an_offer_names_the_ranks_only_if_an_older_agent_would_count_others(limits, sent):
+    workload = a_workload(Role.TRAIN, **with_a_site(trainer={"resources": {"limits": limits}}))
+    assert Offer.from_workload(workload).to_document()["trainer"].get("processesPerNode") == sent
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize(("limits", "consented", "run"), [(WITH_EFA, 4, 1), (WITH_SRIOV, 2, 2)])
+def test_an_older_consent_still_covers_an_older_coordinators_offer(
+    limits, consented, run, is_named
+):
+    offer = Offer.from_document(an_offer(resources={"limits": limits}).to_document())
+    most = {"nodes": 2, "resources": limits, "processesPerNode": consented if is_named else None}
+    consent = a_consent(offer, most=most)
+    assert processes_per_node(offer.trainer) == run
+    assert find_violations(consent, offer, NOW) == []
+    named = an_offer(resources={"limits": limits}, processesPerNode=consented)
+    assert find_violations(consent, named, NOW) == []
+    more = an_offer(resources={"limits": limits}, processesPerNode=9)
+    assert "processesPerNode" in find_violations(consent, more, NOW)[0]
+
+
+@pytest.mark.parametrize(
+    ("fields", "named"),
+    [
+        ({}, "example.com/chip"),
+        ({"resources": {"limits": {"nvidia.com/gpu.shared": 2}}}, "one device"),
+        (
+            {"resources": {}, "resourceClaims": [{"name": "a", "resourceClaimTemplateName": "b"}]},
+            "resourceClaims",
+        ),
+        ({"processesPerNode": 4}, None),
+        ({"resources": {"limits": WITH_EFA}}, None),
+        ({"resources": {"limits": {"rdma/hca": 1}}}, None),
+    ],
+)
+def test_a_guessed_number_of_ranks_is_warned_about_once(fields, named):
+    found = rank_warnings.list_warnings(a_training(3, trainer=GUESSED | fields).spec)
+    assert [named in text for text in found] == ([] if named is None else [True])
+
+
+def test_the_warning_is_one_event_of_a_training():
+    events = a_cluster(trainer=GUESSED).run_to_end().events
+    assert [event.warning for event in events if event.reason == "RanksGuessed"] == [True]
+
+
+@pytest.mark.parametrize("command", ["validate", "plan"])
+def test_the_warning_is_printed_by(command, tmp_path, capsys):
+    file = tmp_path / "federation.yaml"
+    file.write_text(json.dumps(a_document(trainer=GUESSED)))
+    assert main.main([command, str(file)]) == 0
+    assert "set trainer.processesPerNode" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("recipe", "more", "is_shrunk"),
+    [({}, {}, True), ({"fsdp": True}, {}, False), ({}, {"rdma/hca": 1}, False), (None, {}, False)],
+)
+def test_a_recipe_that_fits_one_gpu_makes_its_initial_model_on_one(recipe, more, is_shrunk):
+    gpus = {"nvidia.com/gpu": 8, "memory": "64Gi", **more}
+    trainer = {"image": "a", "nodes": 2, "resources": {"limits": gpus, "requests": gpus}}
+    spec = {"trainer": trainer | {"command": ["a"]}}
+    if recipe is not None:
+        spec = with_recipe(**recipe) | {"trainer": trainer}
+    init, train = (a_workload(role, **spec) for role in (Role.INIT, Role.TRAIN))
+    assert (train.nodes, train.processes_per_node) == (2, 8)
+    assert (init.nodes, init.processes_per_node) == ((1, 1) if is_shrunk else (2, 8))
+    single = {"limits": gpus | {"nvidia.com/gpu": 1}, "requests": {"memory": "64Gi"}}
+    assert init.trainer.resources.to_dict() == (single if is_shrunk else trainer["resources"])

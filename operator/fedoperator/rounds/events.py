@@ -3,6 +3,7 @@
 import difflib
 from collections.abc import Iterator, Sequence
 
+from fedoperator.api import rank_warnings
 from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus, any_open
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
@@ -21,6 +22,7 @@ from fedoperator.rounds.plan import Event
 from fedtrain.contract import Role, count_alone_rounds
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
+_MAX_RANK_WARNINGS = 5
 
 
 def build_events(
@@ -31,6 +33,9 @@ def build_events(
     rounds_after: Rounds,
 ) -> tuple[Event, ...]:
     found: list[Event] = []
+    if after.observed_generation != before.observed_generation:
+        for text in rank_warnings.list_warnings(spec)[:_MAX_RANK_WARNINGS]:
+            found.append(Event(reason=rank_warnings.REASON, message=text, warning=True))
     for number, rnd in sorted(rounds_after.items()):
         old = rounds_before.get(number)
         old_status = old.status if old else RoundStatus()

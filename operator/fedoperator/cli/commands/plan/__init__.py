@@ -10,6 +10,7 @@ from typing import Any
 
 from blake3 import blake3
 
+from fedoperator.api import rank_warnings
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
@@ -129,7 +130,7 @@ def run(options: argparse.Namespace) -> int:
         *capacity.check_exchange_size(training, needs),
         *roster_terms.check_roster(spec, roster),
     ]
-    remarks = cluster_fields.describe_missing(document)
+    remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
     if for_cluster:
         from fedoperator.client.kube import KubeClient
 
