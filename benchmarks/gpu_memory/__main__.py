@@ -1,4 +1,6 @@
-"""Prints the recipes' simulated peak memory per GPU, and exits with 1 if a row misses its limit.
+"""Prints the recipes' simulated peak memory per GPU, beside the estimate of `fedtrain plan`.
+
+It exits with 1 if a row exceeds its limit, or if the estimate is off by more than 15%.
 
 python -m benchmarks.gpu_memory                        # all rows, in several minutes
 python -m benchmarks.gpu_memory qwen-4bit --layers 2   # a quick look at one of them
@@ -9,8 +11,7 @@ import sys
 
 from benchmarks.gpu_memory.measure import measure_peak
 from benchmarks.gpu_memory.rows import ROWS
-
-GIB = 2**30
+from fedoperator.forecast.gpu_fit import GIB, MARGIN
 
 
 def main() -> int:
@@ -26,13 +27,21 @@ def main() -> int:
         parser.error(f"{min(unknown)} is not one of {', '.join(ROWS)}")
     if options.layers is not None and options.layers < 1:
         parser.error("--layers must be 1 or more")
-    print("| Training, GiB per GPU | Simulated peak | Reserved | Limit | torchtune |")
-    print("|---|---|---|---|---|")
+    print("| Training, GiB per GPU | Simulated peak | Reserved | `plan` | Limit | torchtune |")
+    print("|---|---|---|---|---|---|")
     misses = []
     for name in options.rows or ROWS:
         row = ROWS[name].with_layers(options.layers) if options.layers else ROWS[name]
         peak = measure_peak(row)
         cells = [f"{size / GIB:.2f}" for size in peak]
+        estimate = row.estimate_peak()
+        error = estimate / peak.allocated - 1
+        if "microBatchSize" not in row.recipe:  # the recipe takes more than it needs, if it can
+            cells.append(f"{estimate / GIB:.2f} for one record")
+        else:
+            cells.append(f"{estimate / GIB:.2f} ({error:+.0%})")
+            if abs(error) > MARGIN:
+                misses.append(f"{name}: plan is off by {error:+.0%}")
         print(f"| {row.title} | {' | '.join(cells)} | {row.limit or ''} | {row.torchtune or ''} |")
         sys.stdout.flush()
         if row.limit is not None and peak.allocated > row.limit * GIB:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
+from fedoperator.forecast import gpu_fit, gpu_memory, model_shape
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +33,12 @@ class Row:
         """A quicker variant, to which the figures for the whole model do not apply."""
         config = {**self.config, "num_hidden_layers": layers}
         return replace(self, config=config, limit=None, torchtune=None)
+
+    def estimate_peak(self) -> int:
+        """The bytes of tensors according to `fedtrain plan`."""
+        spec = self.build_spec()
+        setup = gpu_fit.describe_setup(spec, spec.participants[0])
+        return gpu_memory.estimate_peak(model_shape.read_shape(self.config), setup)
 
     def build_spec(self) -> TrainingSpec:
         recipe = {"name": "SFT", "data": {"files": ["train.jsonl"]}, "steps": 2}

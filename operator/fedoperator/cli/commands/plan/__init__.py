@@ -14,7 +14,7 @@ from fedoperator.api import rank_warnings
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.plan import capacity, line, model_size, privacy
+from fedoperator.cli.commands.plan import capacity, gpus, line, model_size, privacy
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UsageError
@@ -30,7 +30,9 @@ Estimate the resources that the training in FILE needs: pods, accelerators, traf
 space on the exchange volume, and the aggregator's memory and time. With --cluster, also check
 whether the cluster can provide them. With --line, also estimate how long a site's transfers take,
 and which spec.compression would shorten them. With a privacy budget, compare local and shared
-noise. Pod counts and sizes assume that no pod fails and that the training does not stop early."""
+noise. For a recipe on GPUs, estimate from the base model's config.json whether it fits their
+memory, and what to change if not. Pod counts and sizes assume that no pod fails and that the
+training does not stop early."""
 
 EXIT_INSUFFICIENT = 3
 
@@ -71,7 +73,16 @@ def add_parser(commands: parsing.Commands) -> None:
         type=parsing.parse_claim,
         action="append",
         default=[],
-        help="local directory to use for the PVC in spec.model",
+        help="local directory to use for the PVC in spec.model or spec.model.base",
+    )
+    plan.add_argument(
+        "--gpu-memory",
+        metavar="[NAME=]SIZE",
+        type=gpus.parse_memory,
+        action="append",
+        default=[],
+        help="memory of each GPU, e.g. 24GB, or of one participant's, e.g. north=80GB (default: "
+        "compare a recipe with the usual sizes)",
     )
     plan.add_argument(
         "--line",
@@ -118,6 +129,7 @@ def run(options: argparse.Namespace) -> int:
     roster = privacy.read_roster(spec, options.roster)
     noise = privacy.compare_noise(spec, roster)
     over_line = _plan_line(spec, model, options.line)
+    on_gpus = gpus.plan_gpus(spec, options)
     remainders = None
     if model is not None and not spec.only_evaluates:
         remainders = transfers.estimate_remainders(spec, model)
@@ -129,6 +141,7 @@ def run(options: argparse.Namespace) -> int:
     missing = [
         *capacity.check_exchange_size(training, needs),
         *roster_terms.check_roster(spec, roster),
+        *gpus.find_shortfalls(on_gpus),
     ]
     remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
     if for_cluster:
@@ -139,11 +152,16 @@ def run(options: argparse.Namespace) -> int:
         remarks += seen.remarks
     if options.output == "json":
         sections = {"privacy": private, "noise": noise, "line": over_line, "remainders": remainders}
-        extra = {name: dataclasses.asdict(one) for name, one in sections.items() if one is not None}
+        extra: dict[str, Any] = {
+            name: dataclasses.asdict(one) for name, one in sections.items() if one is not None
+        }
+        if on_gpus:
+            extra["gpu_memory"] = [dataclasses.asdict(one) for one in on_gpus]
         parsing.print_json({**_to_json(needs), **extra, "missing": missing, "remarks": remarks})
     else:
         output = [
             *format_plan(training, needs, measure_hash_rate()),
+            *gpus.format_gpus(on_gpus),
             *(line.format_remainders(remainders) if remainders else ()),
             *(line.format_line(over_line) if over_line else ()),
             *privacy.format_privacy(spec, private, noise),

@@ -1,0 +1,76 @@
+"""Finds the base model's config.json in a local folder, or on the Hugging Face Hub."""
+
+import json
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.training import TrainingSpec
+from fedoperator.common.errors import UsageError
+from fedoperator.forecast.model_shape import UnknownModelError
+
+_FILE = "config.json"
+_LOCAL_COPY = f"pass --model with a folder that has the base model's {_FILE}"
+
+
+def read_config(
+    spec: TrainingSpec, given: Path | None, claims: Mapping[str, Path]
+) -> dict[str, Any]:
+    """The config from the --claim of any copy of the base model, from --model, or from the Hub.
+
+    Raises UsageError if a local file is broken, and UnknownModelError if there is no file.
+    """
+    for copy in filter(None, map(spec.base_for, spec.parties)):
+        if copy.claim_name in claims:
+            file = claims[copy.claim_name] / (copy.path or "") / _FILE
+            return _read_local(file, f"--claim {copy.claim_name}")
+    if given is not None:
+        file = (given if given.is_dir() else given.parent) / _FILE
+        if file.exists():
+            return _read_local(file, "--model")
+    base = spec.model.base
+    assert base is not None, "a recipe has a base model"
+    if base.hub is None:
+        raise UnknownModelError(f"pass --claim {base.claim_name}=FOLDER, for the model's {_FILE}")
+    return _fetch(base.hub, base.revision)
+
+
+def _read_local(file: Path, option: str) -> dict[str, Any]:
+    try:
+        return _parse(file)
+    except (OSError, ValueError) as error:
+        why = getattr(error, "strerror", None) or "not a JSON object"
+        raise UsageError(f"{option}: {file}: {why}; expected the base model's folder") from error
+
+
+def _parse(file: Path) -> dict[str, Any]:
+    try:
+        config = json.loads(file.read_bytes())
+    except RecursionError as error:
+        raise ValueError("nested too deeply") from error
+    if not isinstance(config, dict):
+        raise ValueError("not a JSON object")
+    return config
+
+
+def _fetch(name: str, revision: str | None) -> dict[str, Any]:
+    try:
+        import huggingface_hub
+    except ImportError as error:
+        raise UnknownModelError(f"pip install huggingface_hub, or {_LOCAL_COPY}") from error
+    from huggingface_hub.utils.tqdm import disable_progress_bars
+
+    disable_progress_bars()
+    try:
+        cached = huggingface_hub.try_to_load_from_cache(name, _FILE, revision=revision)
+        if isinstance(cached, str):
+            return _parse(Path(cached))
+        # In the usual cache, a snapshot without weights would mislead a later run that is offline.
+        with tempfile.TemporaryDirectory() as cache:
+            file = huggingface_hub.hf_hub_download(name, _FILE, revision=revision, cache_dir=cache)
+            return _parse(Path(file))
+    except Exception as error:  # the errors of its HTTP client differ between its versions
+        # The error's text may hold a password from HF_ENDPOINT.
+        problem = f"cannot fetch {_FILE} of {name} ({type(error).__name__})"
+        raise UnknownModelError(f"{problem}; {_LOCAL_COPY}") from error

@@ -1,0 +1,236 @@
+"""Estimates the bytes of tensors that a recipe has on each GPU at the peak of a step.
+
+The peak is what stays (weights and the optimizer's state) plus the largest of four moments: the end
+of the forward pass, the loss's backward pass, a block's backward pass, and the end of that pass.
+Every term is the size of a tensor, for a GPU that computes in bfloat16: a factor of 2 is a value in
+bfloat16, and 4 one in float32. `python -m benchmarks.gpu_memory` compares it with a simulation.
+"""
+
+import math
+from dataclasses import dataclass
+
+from fedoperator.forecast.model_shape import Linear, ModelShape, UnknownModelError
+
+_NF4_BYTES = 1 / 2 + 1 / 64
+"""Four bits for a weight, and a byte for the scale of 64 weights."""
+_LOGITS_PER_PIECE = 1 << 26
+_FEATURE_TOKENS = 16384
+_WIDTH_MULTIPLE = 128
+"""These three are the recipes' own, which the operator cannot import; a test compares them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """All that a participant's memory depends on, besides the model.
+
+    Attributes:
+        has_head: whether the recipe predicts tokens, rather than a few labels.
+        gpus: the participant's processes, on all its nodes.
+        rank, targets: those of LoRA; a rank of None trains all weights.
+        micro_batch: None if the recipe chooses it, which it can lower to one record.
+        copies: further copies of the trained weights that the strategy keeps.
+    """
+
+    has_head: bool
+    trains: bool
+    gpus: int
+    batch: int
+    micro_batch: int | None
+    max_length: int
+    rank: int | None
+    targets: tuple[str, ...]
+    quantized: bool
+    fsdp: bool
+    keeps_activations: bool
+    frozen: bool
+    private: bool
+    copies: int
+
+    @property
+    def shards(self) -> int:
+        return self.gpus if self.fsdp else 1
+
+    @property
+    def records(self) -> int:
+        """A GPU's share of a step."""
+        return math.ceil(self.batch / self.gpus)
+
+    @property
+    def rows(self) -> int:
+        """The records of the largest pass that has to fit."""
+        if self.micro_batch is None or (self.private and self.trains):
+            return 1
+        return min(self.micro_batch, self.records) if self.trains else self.micro_batch
+
+
+def estimate_peak(model: ModelShape, setup: Setup) -> int:
+    """Raises UnknownModelError if the recipe cannot train `model`, or LoRA has unusual targets."""
+    if setup.has_head and model.family.is_encoder:
+        raise UnknownModelError("SFT needs a causal language model, and this is an encoder")
+    step = _Step(model, setup)
+    if setup.frozen:
+        tokens = step.width if setup.private else max(step.width, _FEATURE_TOKENS)
+        return round(4 * step.parameters + tokens * step.count_passing(4))
+    return round(step.count_weights() + (step.train() if setup.trains else step.evaluate()))
+
+
+class _Step:
+    def __init__(self, model: ModelShape, setup: Setup) -> None:
+        self.model, self.setup = model, setup
+        self.is_full, self.is_sharded = setup.rank is None, setup.shards > 1
+        self.parameters = model.count_parameters(with_head=setup.has_head)
+        self.block = model.block_linears + model.block_experts
+        self.root = self.parameters - model.layers * self.block - model.tower
+        self.head = model.embedding if setup.has_head else 0
+        self.adapted, self.adapts_experts = _find_targets(model, setup)
+        self.trained = self.parameters if self.is_full else model.layers * self._count_adapter()
+        # Only FSDP gives a model whose weights are all trained its weights in bfloat16.
+        self.has_wide_weights = self.is_full and not self.is_sharded
+        # Autocast runs LayerNorm in float32, and an encoder's block ends with one.
+        self.state = 4 if self.has_wide_weights or model.family.is_encoder else 2
+        multiple = _WIDTH_MULTIPLE * math.ceil(setup.max_length / _WIDTH_MULTIPLE)
+        self.width = min(multiple, model.context)
+        self.tokens = setup.rows * self.width
+
+    def _count_adapter(self) -> int:
+        hidden, experts = self.model.hidden, self.model.experts
+        sides = sum(linear.inputs + linear.outputs for linear in self.adapted)
+        sides += self.adapts_experts * experts.total * (2 * hidden + 3 * experts.inner)
+        return (self.setup.rank or 0) * sides
+
+    def count_weights(self) -> float:
+        model, setup = self.model, self.setup
+        frozen = 0.0 if self.is_full else 2.0 * self.parameters
+        if setup.quantized:  # bitsandbytes takes only linear layers, so experts keep their 16 bits
+            frozen -= (2 - _NF4_BYTES) * (model.layers * model.block_linears + model.tower)
+        return (frozen + 4 * self.trained) / setup.shards
+
+    def evaluate(self) -> float:
+        passing = self.tokens * self.count_passing(self.state)
+        gathered = 2 * self.root + max(2 * self.root, 4 * self.block) if self.is_sharded else 0
+        return gathered + self._count_casts() + max(passing, self._count_loss())
+
+    def train(self) -> float:
+        """The peak of a step, without the weights."""
+        model, setup = self.model, self.setup
+        gradients = 4 * (self.trained - self.is_full * model.tower) / setup.shards
+        # AdamW has two moments. A private step adds the sum of the clipped gradients and a copy of
+        # the weights, and DDP adds its buckets.
+        extra = 2 if setup.private else int(setup.gpus > 1 and not self.is_sharded)
+        lasting = gradients * (2 + extra + setup.copies)
+        earlier = gradients if setup.records > setup.rows and not setup.private else 0
+
+        saved = self.tokens * self._count_saved() + self.adapts_experts * 2 * model.block_experts
+        each = saved if setup.keeps_activations else self.tokens * self.state * model.hidden
+        # The mask, the last norm's tensors, and the hidden states of the learned tokens.
+        ends = self.tokens * (self.width + (4 + 2 * self.state) * model.hidden)
+        casts = self._count_casts()
+        kept = model.layers * each + ends + (casts if setup.keeps_activations else 0)
+        again = 0 if setup.keeps_activations else saved + casts / model.layers
+        block = again + self.tokens * self._count_flowing() + self._count_block_weights()
+
+        # FSDP holds the embedding and the output layer whole, and twice while it gathers them.
+        root = 2 * self.root if self.is_sharded else 0
+        head_gradient = self.is_full * (2 if self.is_sharded else 4) * self.head
+        # Each piece of the loss has a gradient of its own, and float32 needs two casts for it.
+        loss = self._count_loss() + head_gradient * (2 if self.is_sharded else 3)
+        forward = model.layers * each + ends + casts + self._count_loss()
+        return lasting + max(
+            earlier + root + forward,
+            earlier + root + kept + max(root, loss) + self.is_sharded * 2 * self.block,
+            earlier + root + kept + head_gradient + block,
+            gradients + root + head_gradient * self.is_sharded + block - again + saved,
+            gradients + self._count_last_gradients(accumulates=bool(earlier)),
+        )
+
+    def _count_saved(self) -> int:
+        """The bytes per token that a block saves for its backward pass."""
+        model, family = self.model, self.model.family
+        normed = family.norms * model.hidden + family.norms_heads * (model.queries + model.keys)
+        # A norm saves its input in float32, and RMSNorm its result too if its weight is trained.
+        norms = normed * (4 + self.state * (self.is_full and family.is_gated))
+        # With a mask, keys and values are repeated for all heads, and each block has its own mask.
+        attention = 2 * (4 * model.queries + self.width)
+        # A gate saves its input, its result and the other factor. GPT-2 spells out its GELU, which
+        # saves three tensors in float32 and one in bfloat16.
+        activation = 6 if family.is_gated else 14 if family.layout == "gpt2" else 2
+        dropout = 0 if family.is_gated else 2 * model.hidden
+        # Experts compute in the dtype of their weights, and save their input only if trained.
+        experts, learns = model.experts, self.is_full or self.adapts_experts
+        routed = (3 + learns) * experts.inner + (1 + learns) * model.hidden
+        mlp = activation * model.inner + self.state * experts.active * routed
+        return norms + attention + dropout + mlp + 2 * self._count_inputs()
+
+    def _count_inputs(self) -> int:
+        """The values per token that linear layers save for the gradients of their weights."""
+        if not self.is_full:  # PEFT casts each layer's input, so no two share it
+            return sum(linear.inputs for linear in self.adapted)
+        linears = [linear for linear in self.model.linears if linear.source != "attention"]
+        if self.state == 4:  # and so does autocast
+            return sum(linear.inputs for linear in linears)
+        return sum({linear.source: linear.inputs for linear in linears}.values())
+
+    def _count_flowing(self) -> int:
+        """The bytes per token of the gradients that exist at once in a block's widest part."""
+        model, experts = self.model, self.model.experts
+        # Two gradients replace the MLP's result. With LoRA, one of them is in float32.
+        dense = (4 if self.is_full else 6) * model.inner
+        routed = self.state * experts.active * 2 * max(experts.inner, model.hidden)
+        return max(dense, routed) + self.state * model.hidden
+
+    def count_passing(self, size: int) -> int:
+        """The bytes per token in a pass without gradients, whose values have `size` bytes."""
+        model, experts = self.model, self.model.experts
+        tensors = 2 if model.family.is_encoder else 3 if model.family.is_gated else 4
+        routed = experts.active * (4 * experts.inner + 2 * model.hidden)
+        attention = 4 * model.queries + self.width
+        return self.width + size * (
+            max(tensors * model.inner, routed, attention) + 4 * model.hidden
+        )
+
+    def _count_block_weights(self) -> int:
+        """The bytes of further forms of a block's weights during its backward pass."""
+        # The gradient of the experts' merged weights, and the adapter's product.
+        merged = self.adapts_experts * 2 * self.model.block_experts
+        if self.is_sharded:
+            # This block and the next one, its gradients, and those of the last one being reduced.
+            return merged + self.block * (2 + 2 + self.is_full * (2 + 4))
+        largest = max(linear.size for linear in self.model.linears)
+        return merged + (2 * largest if self.setup.quantized else self.is_full * 6 * largest)
+
+    def _count_casts(self) -> int:
+        """Autocast keeps a bfloat16 copy of each float32 matrix until the forward pass ends."""
+        if self.has_wide_weights:
+            return 2 * (self.model.layers * self.model.block_linears + self.head)
+        return 0 if self.is_sharded else 2 * self.trained
+
+    def _count_loss(self) -> int:
+        """A piece's log-probabilities, their gradient and that of its logits."""
+        logits = min(self.tokens * self.model.vocabulary, _LOGITS_PER_PIECE)
+        return 3 * 4 * logits if self.setup.has_head else 0
+
+    def _count_last_gradients(self, *, accumulates: bool) -> int:
+        """The bytes beside the finished gradients, when that of the embedding arrives."""
+        if not self.is_full:
+            return 0
+        if self.is_sharded:  # FSDP copies them to float32 to reduce them
+            return (2 + 4) * self.root + 4 * self.block
+        is_shared = self.model.is_tied and self.setup.has_head
+        # Clipping makes two copies of one gradient at a time.
+        return 4 * self.model.embedding * (2 if self.setup.private else is_shared + accumulates)
+
+
+def _find_targets(model: ModelShape, setup: Setup) -> tuple[list[Linear], bool]:
+    """The linear layers of a block that get an adapter, and whether its experts do."""
+    if setup.rank is None:
+        return [], False
+    if setup.targets in ((), ("all-linear",)):
+        return list(model.linears), False
+    names = set(setup.targets) - ({"experts"} if model.experts.total else set())
+    found = {
+        name: [linear for linear in model.linears if f".{linear.name}".endswith(f".{name}")]
+        for name in names
+    }
+    if unknown := [name for name, linears in found.items() if not linears]:
+        raise UnknownModelError(f"the formula does not cover {min(unknown)!r:.50} in targetModules")
+    return list({one for linears in found.values() for one in linears}), "experts" in setup.targets

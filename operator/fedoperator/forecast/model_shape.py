@@ -1,0 +1,257 @@
+"""Reads the sizes of a model's matrices from its `config.json`, without Transformers.
+
+Biases and the weights of norms are left out, because they are about a thousandth of a model.
+`tests/forecast/test_model_shape.py` compares each family with the model that Transformers builds.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+
+class UnknownModelError(Exception):
+    """The formula does not cover a model, or a way to train it. The message says why."""
+
+
+class Linear(NamedTuple):
+    """A linear layer of a block. Those with the same `source` read the same tensor."""
+
+    name: str
+    inputs: int
+    outputs: int
+    source: str
+
+    @property
+    def size(self) -> int:
+        return self.inputs * self.outputs
+
+
+class Experts(NamedTuple):
+    """A block's routed experts, of which each token passes `active`, each `inner` wide."""
+
+    total: int = 0
+    active: int = 0
+    inner: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Family:
+    """What a `model_type` implies.
+
+    Attributes:
+        layout: how a block is built, named after the best-known model that has it.
+        norms, norms_heads: a block's norms of the hidden state, and whether it has two more for
+            queries and keys.
+        defaults: what Transformers assumes if config.json leaves a field out.
+        names: the family's own names for fields.
+    """
+
+    layout: Literal["llama", "phi3", "gpt2", "bert", "distilbert"] = "llama"
+    norms: int = 2
+    norms_heads: bool = False
+    defaults: Mapping[str, Any] = field(default_factory=dict)
+    names: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def is_encoder(self) -> bool:
+        return self.layout in ("bert", "distilbert")
+
+    @property
+    def is_gated(self) -> bool:
+        return self.layout in ("llama", "phi3")
+
+
+_TIED = {"tie_word_embeddings": True}
+_GEMMA = {**_TIED, "head_dim": 256, "num_key_value_heads": 4}
+_GEMMA3 = {"vocab_size": 262208, "num_attention_heads": 8, "max_position_embeddings": 131072}
+_ROUTED = {"num_experts": "num_local_experts"}
+FAMILIES: Mapping[str, Family] = {
+    "llama": Family(),
+    "granite": Family(),
+    "mistral": Family(defaults={"num_key_value_heads": 8}),
+    "mixtral": Family(defaults={"num_key_value_heads": 8}, names=_ROUTED),
+    "smollm3": Family(defaults={**_TIED, "num_key_value_heads": 4}),
+    "olmo2": Family(norms_heads=True),
+    "olmoe": Family(norms_heads=True),
+    "qwen2": Family(defaults={"num_key_value_heads": 32}),
+    "qwen2_moe": Family(defaults={"num_key_value_heads": 16}),
+    "qwen3": Family(norms_heads=True, defaults={"num_key_value_heads": 32, "head_dim": 128}),
+    "qwen3_moe": Family(norms_heads=True, defaults={"num_key_value_heads": 4}, names=_ROUTED),
+    "gemma": Family(defaults={**_GEMMA, "num_key_value_heads": 16}),
+    "gemma2": Family(norms=4, defaults=_GEMMA),
+    "gemma3_text": Family(norms=4, norms_heads=True, defaults=_GEMMA | _GEMMA3),
+    "phi3": Family(layout="phi3"),
+    "gpt2": Family(
+        layout="gpt2",
+        defaults=_TIED,
+        names={
+            "hidden_size": "n_embd",
+            "intermediate_size": "n_inner",
+            "num_attention_heads": "n_head",
+            "num_hidden_layers": "n_layer",
+            "max_position_embeddings": "n_positions",
+        },
+    ),
+    "bert": Family(layout="bert"),
+    "roberta": Family(layout="bert"),
+    "xlm-roberta": Family(layout="bert"),
+    "distilbert": Family(
+        layout="distilbert",
+        names={
+            "hidden_size": "dim",
+            "intermediate_size": "hidden_dim",
+            "num_attention_heads": "n_heads",
+            "num_hidden_layers": "n_layers",
+        },
+    ),
+}
+_MIXTURES = {
+    "mixtral": "intermediate_size",
+    "olmoe": "intermediate_size",
+    "qwen2_moe": "moe_intermediate_size",
+    "qwen3_moe": "moe_intermediate_size",
+}
+"""The mixtures of experts, and the field with the width of an expert."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ModelShape:
+    """A Transformer with `layers` equal blocks.
+
+    Attributes:
+        queries, keys: the widths of all heads together.
+        inner: the width of the MLP that every token passes, which is 0 if there are only experts.
+        others: the parameters of position embeddings and a pooler.
+        tower: the parameters of a vision tower, which is loaded although no text passes it.
+    """
+
+    family: Family
+    vocabulary: int
+    context: int
+    layers: int
+    hidden: int
+    queries: int
+    keys: int
+    inner: int
+    linears: tuple[Linear, ...]
+    experts: Experts
+    is_tied: bool
+    others: int
+    tower: int
+
+    @property
+    def embedding(self) -> int:
+        return self.vocabulary * self.hidden
+
+    @property
+    def block_linears(self) -> int:
+        return sum(linear.size for linear in self.linears)
+
+    @property
+    def block_experts(self) -> int:
+        """The parameters of one block's experts and their router."""
+        return self.experts.total * self.hidden * (3 * self.experts.inner + 1)
+
+    def count_parameters(self, *, with_head: bool) -> int:
+        """All parameters, with or without the output layer for the vocabulary."""
+        blocks = self.layers * (self.block_linears + self.block_experts)
+        embeddings = self.embedding * (2 if with_head and not self.is_tied else 1)
+        return blocks + embeddings + self.others + self.tower
+
+
+def read_shape(config: Mapping[str, Any]) -> ModelShape:
+    """Raises UnknownModelError unless the family is known and `config` has all its sizes."""
+    if config.get("quantization_config"):
+        raise UnknownModelError("the base model is already quantized")
+    tower = 0
+    if config.get("model_type") == "gemma3":
+        tower = _count_tower(_read_part(config, "vision_config"))
+        tied = {name: config[name] for name in _TIED if name in config}
+        config = {"model_type": "gemma3_text", **_read_part(config, "text_config"), **tied}
+    kind = config.get("model_type")
+    if not isinstance(kind, str) or kind not in FAMILIES:
+        raise UnknownModelError(f"the formula does not know the model_type {kind!r:.50}")
+    family = FAMILIES[kind]
+    renamed = {name: config[own] for name, own in family.names.items() if own in config}
+    fields = {**family.defaults, **config, **renamed}
+    _check_usual(fields)
+    hidden, heads = _read_size(fields, "hidden_size"), _read_size(fields, "num_attention_heads")
+    head = _read_size(fields, "head_dim", hidden // heads)
+    queries, keys = heads * head, _read_size(fields, "num_key_value_heads", heads) * head
+    context = _read_size(fields, "max_position_embeddings")
+    inner, experts = _read_mlp(kind, fields, hidden)
+    return ModelShape(
+        family=family,
+        vocabulary=_read_size(fields, "vocab_size"),
+        context=context,
+        layers=_read_size(fields, "num_hidden_layers"),
+        hidden=hidden,
+        queries=queries,
+        keys=keys,
+        inner=inner,
+        linears=_list_linears(family, hidden, queries, keys, inner),
+        experts=experts,
+        is_tied=bool(fields.get("tie_word_embeddings")),
+        others=0 if family.is_gated else hidden * (context + hidden * family.is_encoder),
+        tower=tower,
+    )
+
+
+def _check_usual(fields: Mapping[str, Any]) -> None:
+    if fields.get("mlp_only_layers") or fields.get("decoder_sparse_step", 1) != 1:
+        raise UnknownModelError("only some of the model's layers have experts")
+    for name in ("attn_implementation", "_attn_implementation"):
+        if fields.get(name) not in (None, "sdpa"):
+            raise UnknownModelError(f"config.json sets {name}")
+    if fields.get("add_cross_attention"):
+        raise UnknownModelError("config.json sets add_cross_attention")
+
+
+def _read_mlp(kind: str, fields: Mapping[str, Any], hidden: int) -> tuple[int, Experts]:
+    if kind not in _MIXTURES:
+        return _read_size(fields, "intermediate_size", 4 * hidden * (kind == "gpt2")), Experts()
+    sizes = ("num_experts", "num_experts_per_tok", _MIXTURES[kind])
+    shared = _read_size(fields, "shared_expert_intermediate_size") if kind == "qwen2_moe" else 0
+    return shared, Experts(*(_read_size(fields, name) for name in sizes))
+
+
+def _list_linears(
+    family: Family, hidden: int, queries: int, keys: int, inner: int
+) -> tuple[Linear, ...]:
+    """Layouts differ in their names, and in which layers they fuse into one."""
+    attention, output, widening, narrowing = {
+        "llama": ("q_proj k_proj v_proj", "o_proj", "gate_proj up_proj", "down_proj"),
+        "phi3": ("qkv_proj", "o_proj", "gate_up_proj", "down_proj"),
+        "gpt2": ("attn.c_attn", "attn.c_proj", "mlp.c_fc", "mlp.c_proj"),
+        "bert": ("query key value", "attention.output.dense", "intermediate.dense", "output.dense"),
+        "distilbert": ("q_lin k_lin v_lin", "out_lin", "lin1", "lin2"),
+    }[family.layout]
+    widths = (queries, keys, keys) if " " in attention else (queries + 2 * keys,)
+    pairs = zip(attention.split(), widths, strict=True)
+    wide = 2 * inner if family.layout == "phi3" else inner
+    linears = (
+        *(Linear(name, hidden, width, "block") for name, width in pairs),
+        Linear(output, queries, hidden, "attention"),
+        *(Linear(name, hidden, wide, "middle") for name in widening.split()),
+        Linear(narrowing, inner, hidden, "activation"),
+    )
+    return tuple(linear for linear in linears if linear.size)
+
+
+def _count_tower(vision: Mapping[str, Any]) -> int:
+    """The parameters in the blocks of Gemma 3's SigLIP encoder."""
+    hidden, inner = _read_size(vision, "hidden_size"), _read_size(vision, "intermediate_size")
+    return _read_size(vision, "num_hidden_layers") * hidden * (4 * hidden + 2 * inner)
+
+
+def _read_part(config: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    if not isinstance(part := config.get(name), dict):
+        raise UnknownModelError(f"config.json has no {name}")
+    return part
+
+
+def _read_size(fields: Mapping[str, Any], name: str, default: int = 0) -> int:
+    value = default if fields.get(name) is None else fields[name]
+    if type(value) is not int or not 0 < value < 2**31:
+        raise UnknownModelError(f"config.json has no valid {name}")
+    return value
