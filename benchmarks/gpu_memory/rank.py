@@ -22,6 +22,7 @@ from benchmarks.gpu_memory.checkpoint import write_checkpoint
 from benchmarks.gpu_memory.rows import Row
 from fedtrain import contract
 from fedtrain.distributed import collective
+from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft import recipe as sft
 from fedtrain.recipes.training import script, settings
 
@@ -44,6 +45,7 @@ def replace_missing_parts(parameters: Mapping[str, Any]) -> Iterator[None]:
     def read_tuning(name: str, _: object, **more: Any) -> settings.Tuning:
         return settings.read_tuning(name, parameters, **more)
 
+    unchanged = pieces.Adjustment(scale=1, cap=None)
     with (
         # There is no task to bring the parameters, because it would hash the whole base model.
         mock.patch.object(script, "read_tuning", read_tuning),
@@ -51,6 +53,8 @@ def replace_missing_parts(parameters: Mapping[str, Any]) -> Iterator[None]:
         mock.patch.object(collective, "join", return_value=collective.SingleRank()),
         # Weights without values would look as if the model had never learned its EOS token.
         mock.patch.object(sft, "find_stops", lambda _, tokenizer: [tokenizer.eos_token_id]),
+        # Nor can logits without values show that the model neither scales nor caps them.
+        mock.patch.object(pieces, "_fit_adjustment", return_value=unchanged),
     ):
         yield
 

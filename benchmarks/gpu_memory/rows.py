@@ -74,8 +74,8 @@ _GROUPED: dict[str, Any] = {"num_key_value_heads": 8, "tie_word_embeddings": Fal
 QWEN3_8B = describe_model("qwen3", 151936, 4096, 12288, 36, 32, head_dim=128, **_GROUPED)
 LLAMA_8B = describe_model("llama", 128256, 4096, 14336, 32, 32, **_GROUPED)
 LLAMA_70B = describe_model("llama", 128256, 8192, 28672, 80, 64, **_GROUPED)
-QWEN2_05B = describe_model(
-    "qwen2", 151936, 896, 4864, 24, 14, num_key_value_heads=2, tie_word_embeddings=True
+QWEN3_06B = describe_model(
+    "qwen3", 151936, 1024, 3072, 28, 16, head_dim=128, num_key_value_heads=8, tie_word_embeddings=True
 )
 BERT_LARGE = describe_model("bert", 30522, 1024, 4096, 24, 16, max_position_embeddings=512)
 
@@ -114,8 +114,8 @@ ROWS = {
         gpus=8,
     ),
     "small-long": Row(
-        title="Qwen2.5-0.5B, LoRA, one record of 8,000 tokens, `keepActivations`",
-        config=QWEN2_05B,
+        title="Qwen3-0.6B, LoRA, one record of 8,000 tokens, `keepActivations`",
+        config=QWEN3_06B,
         recipe={"maxLength": 8192, "microBatchSize": 1, "keepActivations": True},
         records=1,
         tokens=8000,
