@@ -80,7 +80,10 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
     if len(devices) > 1 and name not in _ACCEPT_CPU_TENSORS:
         raise RuntimeError(f"Expected all tensors to be on the same device, but {op} got {devices}")
     device = next((tensor.device for tensor in tensors if tensor.is_cuda), None) or kwargs["device"]
-    hollow = any(map(_is_hollow, tensors))
+    if name == "histc" and not args[0].is_floating_point():  # only CUDA counts integers
+        return op(args[0].double(), *args[1:], **kwargs).to(args[0].dtype)
+    # The fused attention of CUDA has no CPU kernel, however small its tensors are.
+    hollow = any(map(_is_hollow, tensors)) or (HOLLOW and name.startswith("_scaled_dot_product"))
     if hollow and name in _INDEXING:
         args = args[0], _resolve_masks(args[1]), *args[2:]
     elif hollow and name.endswith("_"):
