@@ -75,7 +75,15 @@ QWEN3_8B = describe_model("qwen3", 151936, 4096, 12288, 36, 32, head_dim=128, **
 LLAMA_8B = describe_model("llama", 128256, 4096, 14336, 32, 32, **_GROUPED)
 LLAMA_70B = describe_model("llama", 128256, 8192, 28672, 80, 64, **_GROUPED)
 QWEN3_06B = describe_model(
-    "qwen3", 151936, 1024, 3072, 28, 16, head_dim=128, num_key_value_heads=8, tie_word_embeddings=True
+    "qwen3",
+    151936,
+    1024,
+    3072,
+    28,
+    16,
+    head_dim=128,
+    num_key_value_heads=8,
+    tie_word_embeddings=True,
 )
 BERT_LARGE = describe_model("bert", 30522, 1024, 4096, 24, 16, max_position_embeddings=512)
 

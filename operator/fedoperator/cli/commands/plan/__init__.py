@@ -14,7 +14,7 @@ from fedoperator.api import rank_warnings
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.plan import capacity, gpus, line, model_size, privacy
+from fedoperator.cli.commands.plan import base_config, capacity, gpus, line, model_size, privacy
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UsageError
@@ -65,7 +65,7 @@ def add_parser(commands: parsing.Commands) -> None:
         metavar="PATH",
         type=Path,
         help="read the model size from a safetensors file, index or directory, or from the --out "
-        "directory of an earlier run",
+        "directory of an earlier run; with a recipe, also the base model's config.json there",
     )
     plan.add_argument(
         "--claim",
@@ -122,7 +122,8 @@ def run(options: argparse.Namespace) -> int:
     given = document if for_cluster else cluster_fields.fill_in(document, sized=False)
     spec = TrainingSpec.model_validate(given["spec"])
     name = document["metadata"].get("name") or "training"
-    model = model_size.resolve(spec, options.model, options.parameters, dict(options.claim))
+    sized = None if base_config.holds_only_config(spec, options.model) else options.model
+    model = model_size.resolve(spec, sized, options.parameters, dict(options.claim))
     if spec.only_evaluates and (options.patients is not None or options.line is not None):
         raise UsageError("--patients and --line are about training, but rounds: 0 only evaluates")
     private = privacy.plan_local_steps(spec, options)

@@ -36,6 +36,13 @@ def read_config(
     return _fetch(base.hub, base.revision)
 
 
+def holds_only_config(spec: TrainingSpec, given: Path | None) -> bool:
+    """Whether --model is a folder with the config of a recipe's model, but without its weights."""
+    if spec.recipe is None or given is None:
+        return False
+    return (given / _FILE).is_file() and not any(given.glob("*.safetensors*"))
+
+
 def _read_local(file: Path, option: str) -> dict[str, Any]:
     try:
         return _parse(file)

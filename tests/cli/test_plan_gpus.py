@@ -1,0 +1,254 @@
+"""`fedtrain plan` says whether a recipe fits a GPU, and what to change if it does not."""
+
+import argparse
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from huggingface_hub import constants
+
+from benchmarks.gpu_memory.rows import BERT_LARGE, LLAMA_8B, LLAMA_70B, QWEN3_8B
+from fedoperator.cli import main
+from fedoperator.cli.commands.plan.gpus import parse_memory
+from tests.support.hf_mirror import OLD, Mirror
+
+GIB = 2**30
+LORA: dict[str, Any] = {"adapters": {}}
+BUDGET = {"privacy": {"budget": {"epsilon": 3, "delta": 1e-5}}}
+CLASSIFY = {"name": "TextClassification", "labels": ["a", "b"]}
+
+
+def with_gpus(count: int, **more: Any) -> dict[str, Any]:
+    return {"image": "x", "resources": {"limits": {"nvidia.com/gpu": count}}, **more}
+
+
+def a_participant(name: str, **more: Any) -> dict[str, Any]:
+    return {"name": name, "data": {"claimName": name}, "scratch": {"claimName": f"{name}-s"}} | more
+
+
+class Planner:
+    def __init__(self, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.folder, self.file, self._capsys = folder, folder / "training.yaml", capsys
+
+    def run(
+        self, *options: str, config: Any = LLAMA_8B, recipe: Any = None, **spec: Any
+    ) -> tuple[int, str]:
+        """With a `config`, that is the base model's in the claim's folder."""
+        data = {"files": ["train.jsonl"], "oneRecordPerPatient": True}
+        whole = {
+            "rounds": 2,
+            "model": {"base": {"claimName": "base"}},
+            "recipe": {"name": "SFT", "data": data, "maxLength": 2048, **(recipe or {})},
+            "trainer": with_gpus(1),
+            "participants": [a_participant("north")],
+            "exchange": {"size": "1Ti"},
+        }
+        about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+        document = {**about, "metadata": {"name": "x"}, "spec": whole | spec}
+        self.file.write_text(yaml.safe_dump(document))
+        if config is not None:
+            (self.folder / "config.json").write_text(json.dumps(config))
+            options = (*options, "--claim", f"base={self.folder}")
+        code, printed = main.main(["plan", str(self.file), *options]), self._capsys.readouterr()
+        return code, printed.out or printed.err
+
+    def list_groups(self, *options: str, **given: Any) -> Any:
+        output = self.run("-o", "json", *options, **given)[1]
+        assert output.startswith("{"), output
+        return json.loads(output)["gpu_memory"]
+
+    def judge(self, card: str, **given: Any) -> Any:
+        return self.list_groups("--gpu-memory", card, **given)[0]["cards"][0]
+
+    def count(self, **given: Any) -> float:
+        """The GiB of tensors."""
+        return float(self.list_groups(**given)[0]["tensors"] / GIB)
+
+
+@pytest.fixture
+def plan(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Planner:
+    return Planner(tmp_path, capsys)
+
+
+def test_all_weights_of_8b_are_too_large_without_fsdp_and_fit_with_it(plan: Planner) -> None:
+    code, output = plan.run("--gpu-memory", "80GB", trainer=with_gpus(8))
+    assert code == 3
+    assert "80 GB: too large" in output
+    assert "to fit 80 GB, set recipe.fsdp: true\n" in output
+    assert "or add spec.adapters\n" in output
+    assert "checked only against a simulated GPU" in output
+    assert plan.judge("80GB", trainer=with_gpus(8), recipe={"fsdp": True})["verdict"] == "fits"
+
+
+def test_without_a_size_the_usual_cards_are_judged_and_nothing_is_missing(plan: Planner) -> None:
+    code, output = plan.run(config=LLAMA_70B, recipe={"quantization": "NF4"}, **LORA)
+    assert code == 0
+    assert "24 GB: too large, 40 GB: too large, 48 GB: close, 80 GB: fits" in output
+
+
+def test_the_verdict_counts_the_memory_of_cuda_and_a_margin(plan: Planner) -> None:
+    tensors = plan.count(**LORA)
+    sizes = (tensors + 0.9, tensors + 1.1, 1.15 * tensors + 0.9, 1.15 * tensors + 1.1)
+    verdicts = [plan.judge(f"{size:.2f}GiB", **LORA)["verdict"] for size in sizes]
+    assert verdicts == ["too large", "close", "close", "fits"]
+
+
+def test_a_remedy_has_no_change_to_spare_and_makes_the_recipe_fit(plan: Planner) -> None:
+    remedies = plan.judge("12GB", config=QWEN3_8B)["remedies"]
+    assert ["add spec.adapters", "set recipe.quantization: NF4"] in remedies
+    assert not any(set(one) < set(other) for one in remedies for other in remedies)
+    changed = plan.judge("12GB", config=QWEN3_8B, recipe={"quantization": "NF4"}, **LORA)
+    assert (changed["verdict"], changed["remedies"]) == ("fits", [])
+
+
+def test_changes_that_keep_the_result_come_first(plan: Planner) -> None:
+    card = plan.judge("24GB", recipe={"microBatchSize": 2, "keepActivations": True}, **LORA)
+    assert card["remedies"][0] == ["remove recipe.keepActivations"]
+    card = plan.judge("24GB", recipe={"microBatchSize": 8}, **LORA)
+    assert card["remedies"][0] == ["remove recipe.microBatchSize"]
+
+
+@pytest.mark.parametrize(
+    ("given", "refused"),
+    [(BUDGET, "fsdp"), ({"recipe": CLASSIFY}, "quantization")],
+)
+def test_no_remedy_is_one_that_the_api_refuses(plan: Planner, given: Any, refused: str) -> None:
+    assert refused in str(plan.judge("16GB", trainer=with_gpus(4), **LORA)["remedies"])
+    remedies = plan.judge("16GB", trainer=with_gpus(4), **LORA, **given)["remedies"]
+    assert remedies
+    assert refused not in str(remedies)
+
+
+def test_a_model_that_nothing_makes_fit_says_so(plan: Planner) -> None:
+    assert "no setting makes it fit 2 GB" in plan.run("--gpu-memory", "2GB", config=LLAMA_70B)[1]
+
+
+def test_participants_are_grouped_by_their_gpus_and_settings(plan: Planner) -> None:
+    participants = [
+        *map(a_participant, "abc"),
+        a_participant("nodes", trainer=with_gpus(4, nodes=2)),
+        a_participant("micro", recipe={"microBatchSize": 4}),
+        a_participant("rank", adapterRank=4),
+    ]
+    adapters = {"aggregation": "Product", "rank": 64}
+    groups = plan.list_groups(
+        "--gpu-memory", "c=80GB", participants=participants, adapters=adapters
+    )
+    found = {" ".join(group["participants"]): group for group in groups}
+    assert list(found) == ["a b", "c", "nodes", "micro", "rank"]
+    assert [card["memory"] for card in found["c"]["cards"]] == [80 * GIB]
+    assert (found["nodes"]["gpus"], found["nodes"]["overhead"]) == (8, 2 * GIB)
+    assert found["rank"]["tensors"] < found["a b"]["tensors"] < found["micro"]["tensors"]
+
+
+def test_copies_of_the_trained_weights_are_counted(plan: Planner) -> None:
+    one_record, copy = {"batchSize": 1}, 4 * 8.03e9 / GIB
+    plain = plan.count(recipe=one_record)
+    assert 4 * copy < plain < 4.3 * copy
+    for spec, copies in (({"strategy": {"name": "FedProx"}}, 1), (BUDGET, 2)):
+        assert plan.count(recipe=one_record, **spec) - plain == pytest.approx(
+            copies * copy, rel=0.1
+        )
+
+
+def test_a_private_pass_has_one_record_whatever_the_micro_batch(plan: Planner) -> None:
+    assert plan.count(recipe={"microBatchSize": 8}, **LORA, **BUDGET) == plan.count(
+        **LORA, **BUDGET
+    )
+
+
+def test_a_frozen_base_and_an_evaluation_need_no_gradients(plan: Planner) -> None:
+    weights = 4 * 335e6 / GIB
+    assert weights < plan.count(config=BERT_LARGE, recipe=CLASSIFY | {"freezeBase": True}) < 2.5
+    assert plan.count(config=BERT_LARGE, recipe=CLASSIFY) > 4 * weights
+    tests = {"data": {"testFiles": ["test.jsonl"]}}
+    assert plan.count(recipe=tests, rounds=0, evaluation={}) < plan.count() / 2
+
+
+@pytest.mark.parametrize(
+    ("given", "named"),
+    [
+        ({"config": {"model_type": "mamba"}}, "'mamba'"),
+        ({"config": BERT_LARGE}, "encoder"),
+        ({"config": None}, "--claim base=FOLDER"),
+        ({"recipe": {"targetModules": ["q_proj", "embed_tokens"]}, **LORA}, "'embed_tokens'"),
+    ],
+)
+def test_what_the_formula_does_not_cover_gets_no_figure(
+    plan: Planner, given: Any, named: str
+) -> None:
+    code, output = plan.run("--gpu-memory", "24GB", **given)
+    assert code == 0
+    assert named in output.partition("north (1 GPU): cannot tell; ")[2]
+    assert "per GPU" not in output
+
+
+def test_a_training_without_gpus_is_judged_only_if_asked(plan: Planner) -> None:
+    assert "GPU memory" not in plan.run(trainer={"image": "x"})[1]
+    assert plan.judge("24GB", trainer={"image": "x"}, **LORA)["verdict"] == "fits"
+
+
+@pytest.mark.parametrize(
+    ("size", "config", "named"),
+    [
+        ("south=24GB", LLAMA_8B, "spec.participants"),
+        ("24GB", [], "not a JSON object"),
+    ],
+)
+def test_bad_input_is_refused(plan: Planner, size: str, config: Any, named: str) -> None:
+    code, output = plan.run("--gpu-memory", size, config=config)
+    assert code == 1
+    assert named in output
+
+
+@pytest.mark.parametrize("text", ["24", "0GB", "24MB", "-8GB", "=24GB", "24Gbit", "nanGB"])
+def test_a_size_that_no_gpu_has_is_refused(text: str) -> None:
+    with pytest.raises(argparse.ArgumentTypeError, match="24GB"):
+        parse_memory(text)
+
+
+def test_a_size_may_be_given_as_nvidia_smi_prints_it() -> None:
+    assert parse_memory("north=23034MiB") == ("north", 23034 * 2**20)
+
+
+def test_only_the_config_is_fetched_from_the_hub_and_the_cache_stays_as_it_is(
+    plan: Planner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub, cache = Mirror(), plan.folder / "cache"
+    hub.repositories["org/big"] = {OLD: {"config.json": json.dumps(LLAMA_8B).encode(), "w": b""}}
+    for name, value in {
+        "ENDPOINT": hub.url,
+        "HUGGINGFACE_CO_URL_TEMPLATE": hub.url + "/{repo_id}/resolve/{revision}/{filename}",
+        "HF_HUB_CACHE": str(cache),
+        "HF_HUB_OFFLINE": False,
+        "HF_HUB_DISABLE_IMPLICIT_TOKEN": True,
+    }.items():
+        monkeypatch.setattr(constants, name, value)
+    try:
+        fetched = plan.count(config=None, model={"base": {"hub": "org/big"}})
+        (gated,) = plan.list_groups(config=None, model={"base": {"hub": "org/gated"}})
+    finally:
+        hub.stop()
+    assert (fetched, hub.downloads, cache.exists()) == (plan.count(), ["config.json"], False)
+    assert "--model" in gated["unknown"]
+    local = ("--model", str(plan.folder))
+    (group,) = plan.list_groups(*local, config=None, model={"base": {"hub": "org/gated"}})
+    assert group["tensors"] / GIB == fetched
+
+
+@pytest.mark.processes
+def test_the_estimate_imports_neither_torch_nor_transformers(plan: Planner) -> None:
+    plan.run()
+    words = ["plan", str(plan.file), "--claim", f"base={plan.folder}"]
+    script = (
+        "import sys; sys.modules.update(torch=None, transformers=None)\n"
+        f"from fedoperator.cli import main; sys.exit(main.main({words}))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True
+    )
+    assert "GiB per GPU" in done.stdout
