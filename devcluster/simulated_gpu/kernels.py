@@ -47,7 +47,7 @@ def install(package: str) -> None:
 
 
 def _replace_kernels(namespace: str) -> None:
-    library: Any = torch.library.Library(namespace, "IMPL")
+    library: Any = torch.library.Library(namespace, "IMPL")  # type: ignore[no-untyped-call]
     _libraries.append(library)
     registered = torch._C._dispatch_get_registrations_for_dispatch_key("CUDA")
     for full_name in {*registered, "aten::copy_"}:

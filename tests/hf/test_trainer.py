@@ -403,7 +403,8 @@ sys.path.insert(0, {folder!r})
 from test_trainer import EVERY, PLAIN_SGD, a_trainer
 from fedtrain import hf
 trainer = a_trainer({output!r}, **PLAIN_SGD, **{options!r})
-trainer.evaluate()  # a resident pod may evaluate before its first round
+if not trainer.is_fsdp_enabled:  # with FSDP2, Transformers cannot evaluate an unsharded model
+    trainer.evaluate()  # a resident pod may evaluate before its first round
 hf.train_across_rounds(trainer, every=EVERY)
 assert trainer.accelerator.num_processes == {processes}
 """
@@ -439,6 +440,7 @@ def test_two_ranks_learn_what_one_process_does(north: Participant, tmp_path: Pat
 
 
 @pytest.mark.gpu
+@pytest.mark.usefixtures("forked")
 @pytest.mark.parametrize("fsdp", [False, True])
 def test_on_gpus_plain_or_sharded_it_learns_the_same(
     north: Participant, tmp_path: Path, fsdp: bool

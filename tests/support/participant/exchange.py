@@ -194,9 +194,9 @@ class Federation:
         monkeypatch.setenv(ROOT_ENV, str(exchange.root))
         monkeypatch.setenv(SCRATCH_ENV, str(self.scratch))
 
-    def begin(self, model: Any = None) -> None:
+    def begin(self, model: Any = None, **changes: Any) -> None:
         """Publish `model` as the global model of round 0."""
-        self.perform(self.exchange.init())
+        self.perform(self.exchange.init(**changes))
         assert list(rounds(model if model is not None else {"w": np.zeros(4, np.float32)})) == []
         manifest = json.loads((self.exchange.root / "global/0/1/manifest.json").read_text())
         self.exchange.model = ModelRef(path="global/0/1", digest=manifest["digest"])
