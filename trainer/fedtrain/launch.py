@@ -49,7 +49,7 @@ from fedtrain.files import hub_download, publication
 from fedtrain.log import log
 from fedtrain.supervisor import local_only, trial_notes
 from fedtrain.supervisor.hang_detection import HangWatchdog
-from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict
+from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict, had_budget
 from fedtrain.supervisor.process import ProcessGroup
 from fedtrain.supervisor.task_reader import read_task
 
@@ -146,6 +146,7 @@ def _run(
                 tail=process.tail(),
                 nodes=nodes,
                 node=node,
+                has_budget=task.budget is not None or had_budget(process.prefix),
             )
         )
         if verdict.linger:

@@ -205,6 +205,15 @@ def test_the_text_of_an_exception_stays_at_the_site(failure: Failure, code: Exit
     assert site.known == told
 
 
+@pytest.mark.parametrize("reason", ["GPUsMissing", "OutOfGpuMemory"])
+def test_a_fault_of_a_gpu_is_explained_without_the_site_s_own_text(reason: str) -> None:
+    problem = Problem(reason=reason, message="Tesla V100 has compute capability 7.0")
+    site = Site(ended=replace(CHILD, state=WorkloadState.FAILED, problem=problem)).to_the_end()
+    assert site.known.reason == reason
+    assert "GPU" in site.known.message
+    assert "V100" not in site.known.message
+
+
 def test_an_output_that_the_gateway_refuses_fails_the_attempt() -> None:
     site = Site(ended=replace(CHILD, state=WorkloadState.SUCCEEDED))
     site.trouble = Problem(reason="OutputTooLarge", message="update.safetensors is too large")

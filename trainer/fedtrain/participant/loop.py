@@ -16,7 +16,7 @@ from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.models.factory import create_weights, zero_proximal
-from fedtrain.participant import seeds
+from fedtrain.participant import devices, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Store
@@ -81,6 +81,7 @@ def rounds(
     if TASK_ENV in os.environ:
         _install_excepthook()
     first = read_task()
+    devices.check_script(model)
     ranks = SyncedRanks(collective.join(torch_model=not isinstance(model, Mapping)))
     if first is None:
         yield from _run_standalone(model, evaluate, personal, personal_optimizer, ranks)
@@ -89,10 +90,13 @@ def rounds(
     optimizer_state = OptimizerState(model, optimizer, ranks)
     layers: LocalLayers | None = None
     for store in _pending_tasks(source, ranks):
+        if store.task.budget is not None:
+            outcome.mark_budget()
         is_alone = store.task.role is Role.ALONE
         if layers is None:  # the first task decides how the models are read, for all later ones too
             layers, frozen = _split_models(model, personal, personal_optimizer, store, ranks)
             initial = _capture_state(model, personal, multi_round=source.is_resident or is_alone)
+            devices.log_model(model, computes=store.task.role is not Role.INIT)
         session = _choose_session(store.task)(
             store=replace(store, ranks=ranks) if layers.all_weights.sharded else store,
             ranks=ranks,

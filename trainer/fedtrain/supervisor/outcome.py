@@ -20,6 +20,7 @@ from types import TracebackType
 from fedtrain.common import atomic
 from fedtrain.contract import OUTCOME_ENV, Exit, Message, Role
 from fedtrain.errors import FedtrainError
+from fedtrain.supervisor import gpu_errors
 
 NO_SUBMIT = (
     "the script ended without rnd.submit(...): call it once in each round, as the last line inside "
@@ -31,16 +32,16 @@ NEVER_ENTERED = (
 TERMINATED = "Terminated"
 
 _PUBLISHED = "-published"
+_BUDGET = "-budget"
 
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
 _LOST_TEXT = re.compile(
     r"Connection (closed|reset|refused)|closed by peer|Broken pipe|remote process exited"
-    r"|failed to recv|socketPollConnect|NCCL communicator was aborted|Rendezvous\w*Error"
+    r"|failed to recv|[Ss]ocketPollConnect|NCCL communicator was aborted|Rendezvous\w*Error"
     r"|Timed out waiting \d+ms for (recv|send)|[Ww]atchdog caught collective operation timeout"
 )
-_EXCEPTION_LINE = re.compile(
-    r"^(?:\[rank\d+\]: ?)?([A-Za-z_][\w.]*(?:Error|Exception|Interrupt|Failure)): (.*)$"
-)
+_EXCEPTION_LINE = re.compile(r"^([A-Za-z_][\w.]*(?:Error|Exception|Interrupt|Failure)): (.*)$")
+_RANK_PREFIX = re.compile(r"^\[rank\d+\]: ?", re.MULTILINE)
 _TORCHRUN_EXITCODE = re.compile(r"^\s+exitcode\s+: (-?\d+) ", re.MULTILINE)
 
 
@@ -79,14 +80,27 @@ def mark_published() -> None:
 
     The aggregator may delete the published receipt before the script ends.
     """
+    _mark(_PUBLISHED)
+
+
+def mark_budget() -> None:
+    """Tell `fedtrain.launch`, which knows only a resident pod's first task, of a privacy budget."""
+    _mark(_BUDGET)
+
+
+def _mark(suffix: str) -> None:
     prefix = os.environ.get(OUTCOME_ENV)
     if prefix is not None:
         with contextlib.suppress(OSError):
-            Path(f"{prefix}{_PUBLISHED}").touch()
+            Path(f"{prefix}{suffix}").touch()
 
 
 def was_published(prefix: Path) -> bool:
     return Path(f"{prefix}{_PUBLISHED}").exists()
+
+
+def had_budget(prefix: Path | None) -> bool:
+    return prefix is not None and Path(f"{prefix}{_BUDGET}").exists()
 
 
 def from_exception(error: BaseException, rank: int) -> Outcome:
@@ -94,8 +108,16 @@ def from_exception(error: BaseException, rank: int) -> Outcome:
     at = time.monotonic()
     if isinstance(error, FedtrainError):
         return Outcome(exit=error.exit, reason=error.reason, message=str(error), rank=rank, at=at)
+    location = _describe_location(error.__traceback__)
+    for cause in _list_causes(error):
+        text = f"{type(cause).__name__}: {cause}"
+        if fault := gpu_errors.find_fault(text):
+            message = fault.describe(text, location)
+            return Outcome(
+                exit=Exit.TRY_AGAIN, reason=fault.reason, message=message, rank=rank, at=at
+            )
     lost = is_peer_failure(error)
-    text = f"{type(error).__name__}: {error}{_describe_location(error.__traceback__)}"
+    text = f"{type(error).__name__}: {error}{location}"
     reason = "PeersLost" if lost else "ScriptFailed"
     return Outcome(
         exit=Exit.TRY_AGAIN, reason=reason, message=text, rank=rank, lost_peers=lost, at=at
@@ -104,13 +126,19 @@ def from_exception(error: BaseException, rank: int) -> Outcome:
 
 def is_peer_failure(error: BaseException) -> bool:
     """Whether gloo, NCCL or torch's store raised this error because another rank was gone."""
-    seen: BaseException | None = error
-    while seen is not None:
-        kind = type(seen).__name__
-        if kind in _LOST_TYPES or (kind == "RuntimeError" and _LOST_TEXT.search(str(seen))):
+    for cause in _list_causes(error):
+        kind = type(cause).__name__
+        if kind in _LOST_TYPES or (kind == "RuntimeError" and _LOST_TEXT.search(str(cause))):
             return True
-        seen = seen.__cause__
     return False
+
+
+def _list_causes(error: BaseException) -> list[BaseException]:
+    """The error, the one that it was raised from, and so on."""
+    causes = [error]
+    while (cause := causes[-1].__cause__) is not None and cause not in causes:
+        causes.append(cause)
+    return causes
 
 
 def _describe_location(tb: TracebackType | None) -> str:
@@ -137,6 +165,7 @@ class CommandResult:
 
     code: the exit code, or minus the signal that killed the command. forwarded_signal: 0 if there
     was none. tail: the end of its standard error. node: this node's index among `nodes`.
+    has_budget: whether any task of the command had a privacy budget.
     """
 
     role: Role
@@ -146,6 +175,7 @@ class CommandResult:
     tail: str = ""
     nodes: int = 1
     node: int = 0
+    has_budget: bool = False
 
     @property
     def root_cause(self) -> Outcome | None:
@@ -182,6 +212,14 @@ class Verdict:
 
 def decide_verdict(result: CommandResult) -> Verdict:
     """Decide the exit code and message for a command that left no receipt, by the best evidence."""
+    verdict = _weigh_evidence(result)
+    if result.has_budget and verdict.message.reason == gpu_errors.OUT_OF_GPU_MEMORY:
+        # A site sends the reason, and this one would tell that a long record was drawn.
+        return Verdict.failure(verdict.exit, "ScriptFailed", verdict.message.message)
+    return verdict
+
+
+def _weigh_evidence(result: CommandResult) -> Verdict:
     cause = result.root_cause
     terminated = cause is not None and cause.reason == TERMINATED
     # A script that leaves the `rounds` loop early records the error NoSubmit. Ignore the error
@@ -209,7 +247,13 @@ def decide_verdict(result: CommandResult) -> Verdict:
 
 def _decide_without_outcome(result: CommandResult) -> Verdict:
     killed, lost = result.killed_by, result.outcomes[0].message if result.outcomes else ""
-    last = _last_exception(result.tail)
+    exception = _last_exception(result.tail)
+    last = exception.partition("\n")[0]
+    # NCCL's watchdog logs its error and aborts, without an exception in Python.
+    error = result.tail if killed == signal.SIGABRT else "" if killed or lost else exception
+    fault = gpu_errors.find_fault(error)
+    if fault and (not killed or fault.reason == gpu_errors.NCCL_FAILED):
+        return Verdict.failure(Exit.TRY_AGAIN, fault.reason, fault.describe(error))
     if result.nodes > 1 and not killed and not lost and _LOST_TEXT.search(last):
         lost = last
     if killed == signal.SIGABRT and result.nodes > 1 and _LOST_TEXT.search(result.tail):
@@ -229,15 +273,19 @@ def _decide_without_outcome(result: CommandResult) -> Verdict:
 def _last_error_line(result: CommandResult) -> str:
     """The error line of argparse, or the last line of the log, for a failure without exception."""
     lines = [line.strip() for line in result.tail.splitlines() if line.strip(" =-")]
+    lines = [line for line in lines if not line.startswith("fedtrain: ")]
     errors = [line for line in lines if ": error: " in line]
     last = (errors or lines)[-1:]
     return ": ".join([f"the command exited with {result.code}", *last])
 
 
 def _last_exception(tail: str) -> str:
-    """The script's last error line, such as "ValueError: text", if the script failed very early."""
-    for line in reversed(tail.splitlines()):
-        match = _EXCEPTION_LINE.match(line)
-        if match and "ChildFailedError" not in match[1]:
-            return f"{match[1]}: {match[2]}"
+    """The log from the script's last error line on, such as "ValueError: text", if the script
+    failed very early."""
+    lines = _RANK_PREFIX.sub("", tail).splitlines()
+    for number in reversed(range(len(lines))):
+        match = _EXCEPTION_LINE.match(lines[number])
+        # NCCL's errors continue with a line such as "ncclSystemError: text".
+        if match and "ChildFailedError" not in match[1] and not match[1].startswith("nccl"):
+            return "\n".join(lines[number:])
     return ""

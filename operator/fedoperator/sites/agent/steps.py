@@ -36,6 +36,8 @@ _MESSAGES = {
     "SiteDiskFailed": f"the site's disk is full or broken; {REDACTED_MESSAGE}",
     "ModelDamaged": f"the global model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
     "BaseModelDamaged": f"the base model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
+    "GPUsMissing": f"the task cannot use the GPUs that it needs; {REDACTED_MESSAGE}",
+    "OutOfGpuMemory": f"a GPU ran out of memory, so use smaller batches; {REDACTED_MESSAGE}",
     "Queued": "the site is running other tasks first",
     PREDICTABLE_NOISE: "the site refuses the noise of a fedtrain before 0.3.0; upgrade the image",
 }

@@ -21,6 +21,7 @@ from fedtrain import hf
 from fedtrain.contract import SCRATCH_ENV, ParticipantTask, training_folder
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, FedtrainError
+from fedtrain.participant import devices
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
 from fedtrain.recipes.training.batches import Records
@@ -53,7 +54,9 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     read_parameters = functools.partial(read_tuning, kind.name, lora=args.lora)
     tuning = read_parameters({} if task is None else task.parameters)
     torch.manual_seed(0 if task is None else task.seed)  # for the untrained adapter or head
+    devices.check_gpus(one_per_rank=True)
     bf16 = has_fast_bf16()
+    devices.log_devices("bfloat16" if bf16 else "float32")
     rank = fedtrain.adapter_rank(8) if args.lora else None
     recipe = kind(fedtrain.base_model(), args, tuning, rank=rank, bf16=bf16)
     read: Callable[..., tuple[Split | None, Split | None]] = prepare_splits

@@ -1,0 +1,215 @@
+"""Checks that torch can use the GPUs that this node was given, and logs where the model is.
+
+Nothing here imports torch unless the script has, or creates a CUDA context, which would take
+hundreds of megabytes of the first GPU for each rank.
+"""
+
+import collections
+import ctypes
+import os
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from fedtrain.contract import GPUS_ENV
+from fedtrain.errors import TryAgain
+from fedtrain.log import log
+from fedtrain.supervisor import gpu_errors
+
+_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Software:
+    """The facts that explain why torch sees no GPU.
+
+    cuda, rocm: the version that torch was built for, if any. driver: the newest major version of
+    CUDA that NVIDIA's driver supports, or None if its library cannot be loaded.
+    """
+
+    cuda: str | None
+    rocm: str | None = None
+    driver: int | None = None
+    has_amd_gpu: bool = False
+
+
+def check_script(model: Any) -> None:
+    """Check the GPUs for a script that has called `rounds` with this model.
+
+    A script with a mapping of arrays may import torch only to load data, so it gets a warning.
+    """
+    if not isinstance(model, Mapping):
+        check_gpus()
+    elif "torch" in sys.modules:
+        try:
+            check_gpus()
+        except TryAgain as error:
+            log(f"warning: {error}")
+
+
+def check_gpus(*, one_per_rank: bool = False) -> None:
+    """Check that torch can compute on as many GPUs as this node was given.
+
+    Raises TryAgain (GPUsMissing), because the next attempt may run on a sound node.
+
+    Args:
+        one_per_rank: Whether each rank will take a GPU of its own as soon as torch sees any. A
+            script's ranks may share one.
+    """
+    given, ranks = _count_given(), int(os.environ.get("LOCAL_WORLD_SIZE", "1"))
+    if not given and not one_per_rank:
+        return
+    import torch
+
+    cards = _list_cards()
+    if one_per_rank:
+        needed = max(given, ranks if cards else 0)
+    elif ranks > 1 and re.fullmatch("[^,]+", os.environ.get("CUDA_VISIBLE_DEVICES", "")):
+        needed = 1  # the script shows each rank only its own GPU
+    else:
+        needed = given
+    if len(cards) < needed:
+        why = gpu_errors.TOO_FEW if cards else explain_missing_gpus(_inspect_software())
+        message = f"torch sees {len(cards)} of the {_format_gpus(needed)} that it needs: {why}"
+        raise TryAgain(gpu_errors.GPUS_MISSING, message)
+    for card in cards[:needed]:
+        if not has_kernels(card.major, card.minor, torch.cuda.get_arch_list()):
+            found = f"{card.name} has compute capability {card.major}.{card.minor}"
+            raise TryAgain(gpu_errors.GPUS_MISSING, f"{found}: {gpu_errors.NO_KERNELS}")
+
+
+def explain_missing_gpus(software: Software) -> str:
+    """Why torch sees no GPU at all, and what to change."""
+    if software.rocm:
+        if software.has_amd_gpu:
+            return "ROCm offers no usable GPU; check that the pod's user may open /dev/kfd"
+        return "this torch is for ROCm, but there is no AMD GPU; for NVIDIA's, use torch for CUDA"
+    if not software.cuda:
+        return gpu_errors.CPU_BUILD
+    if software.driver is None:
+        if software.has_amd_gpu:
+            return "the GPU is AMD's, but this torch is for CUDA; use an image with torch for ROCm"
+        return gpu_errors.NO_DRIVER
+    if software.driver < int(software.cuda.partition(".")[0]):
+        return gpu_errors.OLD_DRIVER
+    return gpu_errors.NO_DEVICE
+
+
+def has_kernels(major: int, minor: int, architectures: Sequence[str]) -> bool:
+    """Whether a build of torch runs on a card with this compute capability.
+
+    Machine code (sm_80) runs on later cards of the same major version, and PTX (compute_80) on all
+    later cards. A build that lists neither, such as ROCm's, is taken to run.
+    """
+    found = re.findall(r"\b(sm|compute)_(\d+)(\d)", " ".join(architectures))
+    return not found or any(
+        (int(first), int(second)) <= (major, minor) and (kind == "compute" or int(first) == major)
+        for kind, first, second in found
+    )
+
+
+def log_devices(dtype: str) -> None:
+    """Log, once for each node, where a recipe is about to compute."""
+    if _is_first_on_node():
+        log(f"computing in {dtype} on {_describe_devices(use_gpus=True)}")
+
+
+def log_model(model: Any, *, computes: bool) -> None:
+    """Log the model's dtypes and device once for each node, and warn if it leaves GPUs idle.
+
+    computes: whether the task trains or evaluates the model.
+    """
+    if not _is_first_on_node():
+        return
+    is_torch = not isinstance(model, Mapping)
+    tensors = list(model.parameters() if is_torch else model.values())
+    sizes: collections.Counter[str] = collections.Counter()
+    for tensor in tensors:
+        sizes[str(tensor.dtype).removeprefix("torch.")] += _count_bytes(tensor)
+    weights = " and ".join(f"{_format_size(size)} of {name}" for name, size in sizes.most_common())
+    kinds = {_find_device_type(tensor) for tensor in tensors} if is_torch else set()
+    others = sorted(kinds - {"cpu", "cuda"})
+    place = ", ".join(others) or _describe_devices(use_gpus="cuda" in kinds)
+    log(f"the model has {weights or 'no parameters'}, on {place}")
+    # A mapping of arrays is always on the CPU, wherever JAX or another framework computes.
+    if computes and kinds == {"cpu"} and (given := _count_given()):
+        log(
+            f"warning: this node was given {_format_gpus(given)}, but the model is on the CPU; "
+            "unless the script moves it later, move it to the GPU of its LOCAL_RANK"
+        )
+
+
+def _is_first_on_node() -> bool:
+    return os.environ.get("LOCAL_RANK", "0") == "0"
+
+
+def _count_given() -> int:
+    return int(os.environ.get(GPUS_ENV) or 0)
+
+
+def _describe_devices(*, use_gpus: bool) -> str:
+    """The GPUs that torch sees, or else the CPU, with their memory."""
+    if not use_gpus or not (cards := _list_cards()):
+        return f"the CPU ({_format_size(_read_host_memory())})"
+    kinds = collections.Counter((card.name, card.total_memory) for card in cards)
+    return ", ".join(f"{n} x {name} ({_format_size(size)})" for (name, size), n in kinds.items())
+
+
+def _list_cards() -> list[Any]:
+    import torch
+
+    if not torch.cuda.is_available():
+        return []
+    # Until this call, torch counts with NVML, which also lists cards that CUDA cannot use.
+    torch.cuda.init()  # type: ignore[no-untyped-call]
+    return [torch.cuda.get_device_properties(n) for n in range(torch.cuda.device_count())]
+
+
+def _inspect_software() -> Software:
+    import torch
+
+    version = ctypes.c_int()
+    try:
+        ctypes.CDLL("libcuda.so.1").cuDriverGetVersion(ctypes.byref(version))
+    except OSError:
+        driver = None
+    else:
+        driver = version.value // 1000 or None  # a stub of the library reports no version
+    has_amd_gpu = os.path.exists("/dev/kfd")
+    return Software(
+        cuda=torch.version.cuda, rocm=torch.version.hip, driver=driver, has_amd_gpu=has_amd_gpu
+    )
+
+
+def _find_device_type(parameter: Any) -> str:
+    """Where the parameter is used; FSDP may offload its shards to the CPU in between."""
+    mesh = getattr(parameter, "device_mesh", None)
+    return str(parameter.device.type if mesh is None else mesh.device_type)
+
+
+def _count_bytes(tensor: Any) -> int:
+    count = tensor.numel() if hasattr(tensor, "numel") else tensor.size
+    return int(count * tensor.dtype.itemsize)
+
+
+def _read_host_memory() -> int:
+    """The machine's memory, or the container's limit if that is lower."""
+    sizes = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    for path in _MEMORY_LIMITS:
+        if os.access(path, os.R_OK) and (limit := Path(path).read_text().strip()).isdigit():
+            sizes.append(int(limit))
+    return min(sizes)
+
+
+def _format_gpus(count: int) -> str:
+    return "1 GPU" if count == 1 else f"{count} GPUs"
+
+
+def _format_size(size: int) -> str:
+    for unit, shift in (("GiB", 30), ("MiB", 20), ("KiB", 10)):
+        if size >> shift:
+            return f"{size / (1 << shift):.1f} {unit}"
+    return f"{size} B"
