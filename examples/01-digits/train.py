@@ -98,9 +98,12 @@ def my_part(labels: np.ndarray) -> np.ndarray:
     return np.concatenate([shards[shard] for shard in mine])
 
 
-if torch.cuda.is_available():
+# Ranks cannot share a GPU, so they all use the CPU unless there is one for each.
+local_ranks = int(os.environ.get("LOCAL_WORLD_SIZE", "1"))
+has_gpu = torch.cuda.is_available() and torch.cuda.device_count() >= local_ranks
+if has_gpu:
     torch.cuda.set_device(int(os.environ.get("LOCAL_RANK", "0")))
-device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
+device = torch.device("cuda" if has_gpu else "cpu")
 
 train_images, train_labels, test_images, test_labels = load()
 mine = my_part(train_labels)
