@@ -73,3 +73,12 @@ def test_a_script_that_asks_for_too_many_gpus_is_refused_before_it_starts(federa
     assert result.returncode == 1
     assert "a asks for 2 GPUs, but this machine has 1" in result.stderr
     assert not list(federation.out.glob("logs/*"))
+
+
+@pytest.mark.release
+def test_a_resident_script_gives_up_the_only_card_for_the_baseline_alone(federation: Federation):
+    evaluation = {"by": "Participants", "baselines": ["Alone"]}
+    ask_for(federation, 1, "a", pods="Resident", evaluation=evaluation)
+    result = federation.run("--give-up-after=1s", CUDA_VISIBLE_DEVICES="0")
+    assert result.returncode == 0, result.stderr
+    assert federation.status["baselines"]["participants"][0]["alone"] == {"loss": 1.0}
