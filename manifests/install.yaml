@@ -3623,8 +3623,8 @@ spec:
                     title: number of records
                     type: integer
                     description: 'Largest number of records that a process has in memory at once;
-                      the recipe accumulates their gradients. Default: as many as fit into 4,096 tokens
-                      on a GPU, or 1,024 on a CPU.'
+                      the recipe accumulates their gradients. Default: as many as fit into a GPU''s
+                      memory, up to 4,096 tokens, or into 1,024 tokens on a CPU.'
                   learningRate:
                     exclusiveMinimum: true
                     maximum: 1

@@ -208,7 +208,8 @@ class Recipe(Model):
 
     micro_batch_size: MicroBatchSize | None = None
     """Largest number of records that a process has in memory at once; the recipe accumulates their
-    gradients. Default: as many as fit into 4,096 tokens on a GPU, or 1,024 on a CPU."""
+    gradients. Default: as many as fit into a GPU's memory, up to 4,096 tokens, or into 1,024 tokens
+    on a CPU."""
 
     learning_rate: Annotated[float, Field(gt=0, le=1)] | None = None
     """Peak learning rate of AdamW. The default depends on the recipe and on what it trains, such

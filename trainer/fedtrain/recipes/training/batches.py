@@ -2,12 +2,13 @@
 
 import itertools
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 import numpy as np
 import torch
+from torch.nn import functional
 
 from fedtrain.recipes.data import IGNORED
 
@@ -86,18 +87,25 @@ def pad_records(records: Iterable[Record]) -> Batch:
 
 
 def split_batch(
-    batch: Batch, *, size: int | None, tokens: int, waste: float = math.inf
+    batch: Batch,
+    *,
+    size: int | None,
+    tokens: int,
+    waste: float = math.inf,
+    widths: Callable[[int], int] | None = None,
 ) -> list[Batch]:
     """Split a batch of `pad_records` into micro-batches, each only as wide as its longest row.
 
     A micro-batch has `size` rows or, if that is None, as many as fit into `tokens` tokens. It
     then also ends early, where that saves most padding, if that is more than `waste` tokens.
+    `widths` rounds the length of a longest row up to the width of its micro-batch.
     """
     lengths = batch["attention_mask"].sum(dim=1).tolist()
     parts, start = [], 0
     while start < len(lengths):
         width = lengths[start]
-        end = start + (size or max(1, tokens // width))
+        padded = width if widths is None else widths(width)
+        end = start + (size or max(1, tokens // padded))
         rest = lengths[start:end]
         saved, at = max(((width - n) * (len(rest) - at), at) for at, n in enumerate(rest))
         if size is None and saved > waste:
@@ -107,9 +115,23 @@ def split_batch(
             part[name] = part[name][:, :width].contiguous()
         if (part["labels"][:, width:] == IGNORED).all():
             part["labels"] = part["labels"][:, :width].contiguous()
-        parts.append(part)
+        parts.append(part if padded == width else widen_batch(part, padded))
         start = end
     return parts
+
+
+def widen_batch(batch: Batch, width: int) -> Batch:
+    """Pad a batch on the right until it is at least `width` tokens wide."""
+    wider = dict(batch)
+    for name, filler in (("input_ids", 0), ("attention_mask", 0), ("labels", IGNORED)):
+        if name in batch and (missing := width - batch[name].shape[1]) > 0:
+            wider[name] = functional.pad(batch[name], (0, missing), value=filler)
+    if "position_ids" in batch and (missing := width - batch["position_ids"].shape[1]) > 0:
+        # In a packed row, the padding continues the last record, which cannot see it.
+        positions = batch["position_ids"]
+        following = positions[:, -1:] + torch.arange(1, missing + 1, device=positions.device)
+        wider["position_ids"] = torch.cat([positions, following], dim=1)
+    return wider
 
 
 def count_tokens(record: Record) -> int:

@@ -10,11 +10,9 @@ from dataclasses import dataclass
 
 import torch
 from torch import Tensor
-from torch.nn import functional
 
-from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batch_invariance import BatchInvariance
-from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_records
+from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_records, widen_batch
 from fedtrain.recipes.training.recipe import Recipe
 
 WIDTHS = (12, 16, 24, 32, 48, 64, 80, 96, 128)
@@ -69,11 +67,7 @@ def plan_grouping(
 def pad_group(records: Sequence[Record], width: int) -> Batch:
     """A batch of `width` tokens with a row for each record, the longest first."""
     batch = pad_records(records)
-    if "features" not in batch:
-        for name, filler in (("input_ids", 0), ("attention_mask", 0), ("labels", IGNORED)):
-            missing = max(0, width - batch[name].shape[1])
-            batch[name] = functional.pad(batch[name], (0, missing), value=filler)
-    return batch
+    return batch if "features" in batch else widen_batch(batch, width)
 
 
 def differentiate_rows(

@@ -22,6 +22,7 @@ from fedtrain.recipes.data import Split
 from fedtrain.recipes.training.architectures import find_obstacle
 from fedtrain.recipes.training.batches import Batch, Record, Records, pad_records, split_batch
 from fedtrain.recipes.training.groups import Grouping, differentiate_rows, pad_group, plan_grouping
+from fedtrain.recipes.training.memory import out_of_memory_error
 from fedtrain.recipes.training.private_data import log_locally, publish_counts
 from fedtrain.recipes.training.recipe import Sums
 from fedtrain.recipes.training.settings import Tuning
@@ -60,7 +61,9 @@ class PrivateRecipeTrainer(RecipeTrainer):
         try:
             model.train()
             # BigBird changes its attention for good when it first meets a short record.
-            for own in (2, length):
+            # On a GPU, a record just below the limit is padded, and so also needs a mask.
+            padded = [length - 1] if self._micro_batches.round_width(length - 1) >= length else []
+            for own in (2, *padded, length):
                 with self._reserve_memory():
                     self._differentiate([self.recipe.make_up(own)], None)
             self._grouping = self._rehearse_groups(length)
@@ -69,11 +72,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
             is_full = isinstance(error, MemoryError | torch.OutOfMemoryError)
             if not is_full and "can't allocate memory" not in str(error):
                 raise
-            raise ContractError(
-                "OutOfMemory",
-                f"a made-up record of {length} tokens does not fit into memory; lower "
-                "recipe.maxLength, or set recipe.gradientCheckpointing or recipe.quantization",
-            ) from error
+            raise out_of_memory_error(self.recipe, (1, length), self.args.device) from error
         finally:
             model.zero_grad()
             model.train(was_training)
@@ -81,7 +80,7 @@ class PrivateRecipeTrainer(RecipeTrainer):
 
     def _rehearse_groups(self, length: int) -> Grouping:
         """How records of at most `length` tokens will share passes, if they can."""
-        grouping = plan_grouping(length, self._trained, most=self._micro_batch_size)
+        grouping = plan_grouping(length, self._trained, most=self._micro_batches.size)
         obstacle = find_obstacle(self.recipe.model)
         if obstacle is None and grouping.widths:
             width = grouping.widths[-1]
@@ -187,13 +186,14 @@ class PrivateRecipeTrainer(RecipeTrainer):
     def _compute_mean_loss(self, inputs: Batch) -> Any:
         targets = self.recipe.count_targets(inputs).sum()
         compute = functools.partial(self.compute_loss, self.model, num_items_in_batch=targets)
+        batches = self._micro_batches
         if len(inputs["labels"]) == 1:
-            return compute(inputs)
+            return compute(batches.widen(inputs))
         # A record with many rows must not need more memory than the rehearsal has tried, so the
         # backward pass computes the activations of each part again.
-        parts = split_batch(inputs, size=None, tokens=self._rehearsed)
+        parts = split_batch(inputs, size=None, tokens=self._rehearsed, widths=batches.round_width)
         if len(parts) == 1:
-            return compute(inputs)
+            return compute(batches.widen(inputs))
         return sum(checkpoint(compute, part, use_reentrant=False) for part in parts)
 
     def _skip_record(self, error: Exception) -> None:
@@ -205,6 +205,9 @@ class PrivateRecipeTrainer(RecipeTrainer):
         if self.state.global_step >= self.state.max_steps:
             self._report_failures()
         super().log(logs, start_time)
+
+    def plan_evaluation(self, tuning: Tuning) -> None:
+        """`_add_records` halves a micro-batch that does not fit."""
 
     def measure(self, records: Records) -> dict[str, Any]:
         if not len(records):

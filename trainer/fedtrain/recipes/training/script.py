@@ -132,6 +132,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         elif not tests.records:
             message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
             raise ContractError("NoEvaluate", message)
+        trainer.plan_evaluation(tuning)
         return trainer.measure(prepare_records(tests))
 
     # Outside a federation, `rounds` evaluates whenever it can.

@@ -22,19 +22,17 @@ from fedtrain.recipes.training.batches import (
     RoundBatches,
     count_tokens,
     pad_records,
-    split_batch,
     split_record,
 )
-from fedtrain.recipes.training.packing import check_packing, pack_batch
+from fedtrain.recipes.training.memory import MemoryProbe, Shape, count_trained_bytes
+from fedtrain.recipes.training.micro_batches import MicroBatches, find_longest_row
+from fedtrain.recipes.training.packing import check_packing
 from fedtrain.recipes.training.recipe import Recipe, Sums
 from fedtrain.recipes.training.settings import Tuning
 from fedtrain.recipes.training.sharding import place_model
 from fedtrain.recipes.training.time_limit import TimeLimit
+from fedtrain.supervisor.task_reader import runs_local_only
 
-_MICRO_BATCH_TOKENS = {"cpu": 1024, "cuda": 4096}
-"""Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
-_PADDING_PER_PASS = {"cpu": 128, "cuda": math.inf}
-"""The tokens of padding that take as long as one more pass; on a GPU, this was not measured."""
 _SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
 
@@ -44,7 +42,8 @@ class RecipeTrainer(Trainer):
 
     Args:
         folder: A temporary folder, which the Trainer requires although it saves nothing.
-        micro_batch_size: Records in one forward pass, or None to choose by their length.
+        micro_batch_size: Records in one forward pass, or None to choose by their length, and on a
+            GPU by its memory.
         bf16: Whether to compute with bfloat16 autocast.
         packing: Whether a step's records share rows, instead of being padded.
         fsdp: Whether several ranks shard the model, instead of each having a copy.
@@ -90,7 +89,8 @@ class RecipeTrainer(Trainer):
             prepare = functools.partial(self.accelerator.prepare_model, evaluation_mode=True)
             self.accelerator.prepare_model = prepare
         self.remove_callback(PrinterCallback)
-        self._micro_batch_size = micro_batch_size
+        self._micro_batches = MicroBatches(recipe, args.device, micro_batch_size)
+        self._fitted_tokens: int | None = None
         self._progress = _ProgressState(self)
         self.add_callback(self._progress)
 
@@ -101,9 +101,13 @@ class RecipeTrainer(Trainer):
         """
         assert self.optimizer is not None
         optimizer = getattr(self.optimizer, "optimizer", self.optimizer)  # Accelerate wraps it
-        self._progress.load_state_dict({"steps": 0, "tokens": 0, "losses": 0.0})
+        fitting = self._fitted_tokens = self._fitted_tokens or self._fit_training(records, tuning)
+        self._progress.load_state_dict({"steps": 0, "tokens": 0, "losses": 0.0, "pass": fitting})
         self._time_limit.limit, self._time_limit.seconds = tuning.seconds, 0.0
         rnd.resume(optimizer=optimizer, progress=self._progress, clock=self._time_limit)
+        # Other micro-batches would round differently, so a resumed round keeps its own if they fit.
+        earlier = self._progress.saved.get("pass", fitting)
+        self._micro_batches.tokens = self._progress.saved["pass"] = min(earlier, fitting)
         done = self._progress.saved["steps"]
         self.train_dataset = records
         count = tuning.count_records(len(records))
@@ -130,6 +134,59 @@ class RecipeTrainer(Trainer):
         for group in optimizer.param_groups:
             group["initial_lr"] = tuning.learning_rate
         self.lr_scheduler = LambdaLR(optimizer, scale)
+
+    def plan_evaluation(self, tuning: Tuning) -> None:
+        """Fit the micro-batches of `measure` to the GPU, unless training has; collective."""
+        batches = self._micro_batches
+        if batches.needs_fitting and batches.size is None and not batches.is_measured:
+            batches.fit_tokens(self._create_probe(training=False), tuning.max_length)
+            self._log_micro_batches(pack=False)
+
+    def _fit_training(self, records: Records, tuning: Tuning) -> int:
+        """The most tokens in a micro-batch. Raises ContractError (OutOfMemory)."""
+        batches = self._micro_batches
+        if batches.needs_fitting:
+            limit = self.recipe.limit_length(tuning.max_length)
+            step = min(tuning.batch_size, tuning.count_records(len(records)))
+            batches.fit_training(
+                self._create_probe(training=True),
+                limit,
+                rows=math.ceil(step / self.args.world_size),
+                pack=self._packing,
+                # With a budget, whether a task fails must not depend on a record.
+                find_longest=lambda: limit if runs_local_only() else find_longest_row(records),
+            )
+            self._log_micro_batches(pack=self._packing)
+        return batches.tokens
+
+    def _create_probe(self, *, training: bool) -> MemoryProbe:
+        recipe = self.recipe
+
+        def run_pass(shape: Shape) -> None:
+            made_up = self._micro_batches.make_up(shape, pack=training and self._packing)
+            batch = self._prepare_inputs(made_up)
+            with self.accelerator.autocast():
+                if not training:
+                    recipe.predict(batch)
+                    return
+                loss = self.compute_loss(recipe.model, batch)
+            loss.backward()
+
+        # AdamW's two moments and DDP's buckets come later, and are each as large as the weights.
+        has_moments = self.optimizer is not None and any(self.optimizer.state.values())
+        copies = (0 if has_moments else 2) + (self.args.world_size > 1 and not self._sharded)
+        return MemoryProbe(
+            recipe=recipe,
+            device=self.args.device,
+            run_pass=run_pass,
+            is_sharded=self._sharded,
+            training=training,
+            reserved=copies * count_trained_bytes(recipe.model) if training else 0,
+        )
+
+    def _log_micro_batches(self, *, pack: bool) -> None:
+        if self.is_world_process_zero():
+            log(self._micro_batches.describe(pack=pack))
 
     def get_train_dataloader(self) -> Any:
         return self._batches
@@ -183,12 +240,7 @@ class RecipeTrainer(Trainer):
 
     def _split(self, batch: Batch, *, pack: bool = False) -> list[Batch]:
         """This rank's micro-batches; collective if the model is sharded."""
-        size, tokens = self._micro_batch_size, _MICRO_BATCH_TOKENS[self.args.device.type]
-        if pack:
-            parts = pack_batch(batch, size=size, tokens=self.recipe.limit_length(tokens))
-        else:
-            waste = _PADDING_PER_PASS[self.args.device.type]
-            parts = split_batch(batch, size=size, tokens=tokens, waste=waste)
+        parts = self._micro_batches.split(batch, pack=pack)
         if self._sharded:  # every pass gathers the weights, so all ranks must make equally many
             counts = self.accelerator.gather(torch.tensor([len(parts)], device=self.args.device))
             parts += [pad_records([self._filler]) for _ in range(len(parts), counts.max())]
@@ -214,7 +266,7 @@ class _ProgressState(TrainerCallback):
         self._trainer._total_loss_scalar = self.saved["losses"]
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        self.saved = {
+        self.saved = self.saved | {
             "steps": state.global_step,
             "tokens": state.num_input_tokens_seen,
             "losses": self._trainer._total_loss_scalar + self._trainer._tr_loss.item(),

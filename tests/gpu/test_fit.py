@@ -1,0 +1,273 @@
+"""The recipes' defaults fit a small card, and give the update that a large one gives."""
+
+import gc
+import inspect
+import json
+import random
+import re
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+import transformers
+
+from fedtrain.contract import BASE_ENV, DATA_ENV
+from fedtrain.errors import ContractError
+from fedtrain.participant.round import Round
+from fedtrain.privacy import budget
+from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.text_classification.recipe import TextClassification
+from fedtrain.recipes.token_classification.recipe import TokenClassification
+from fedtrain.recipes.training import trainer as trainer_module
+from fedtrain.recipes.training.micro_batches import MicroBatches
+from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from fedtrain.recipes.training.trainer import RecipeTrainer
+from tests.support.privacy.hospital import BUDGET
+from tests.support.privacy.language import watch_steps
+from tests.support.recipes.sft import SIZES, Site, a_model, a_tokenizer, distance, write_script
+from tests.support.tiers import for_release
+
+pytestmark = pytest.mark.gpu
+
+MIB = 2**20
+LONG = (250, 249, 241, 230, 222, 190, 140, 30)
+OPTIONS = {"steps": 1, "maxLength": 256}
+KEEP = ("--keep-activations",)
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = Site(tmp_path, monkeypatch)
+    yield site
+    site.exchange.stop()
+    torch.cuda.set_per_process_memory_fraction(1.0)
+
+
+def begin(site, kind=SFT, lengths=LONG, **config):
+    """Start a training of a model whose activations take far more memory than its weights."""
+    sizes = SIZES | {"intermediate_size": 1024, "num_hidden_layers": 2} | config
+    sizes["classifier_dropout"] = 0.0  # other shapes would drop other values
+    torch.manual_seed(0)
+    transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes)).save_pretrained(site.base)
+    write_records(site, kind, lengths)
+    site.kind = kind
+    site.begin("--lora", *([] if kind is SFT else ['--labels=["w5","w6"]']))
+
+
+def write_records(site, kind, lengths):
+    rng, lines = random.Random(0), []
+    for length in lengths:
+        words = [f"w{rng.randrange(5, 20)}" for _ in range(length)]
+        row = {
+            SFT: {"text": " ".join(words)},
+            TextClassification: {"text": " ".join(words), "label": rng.choice(["w5", "w6"])},
+            TokenClassification: {"tokens": words, "tags": rng.choices(["O", "B-w5"], k=length)},
+        }[kind]
+        lines.append(json.dumps(row) + "\n")
+    for name in ("train.jsonl", "test.jsonl"):
+        (site.data / name).write_text("".join(lines))
+
+
+def leave_free(mib):
+    """Shrink the card to what is in use, such as cuBLAS's workspace, and `mib` more."""
+    weight = torch.ones(8, 8, device="cuda", requires_grad=True)
+    torch.nn.functional.linear(weight, weight, weight[0]).sum().backward()
+    gc.collect()
+    torch.cuda.empty_cache()
+    size = torch.cuda.memory_reserved() + mib * MIB
+    torch.cuda.set_per_process_memory_fraction(size / torch.cuda.mem_get_info()[1])
+
+
+def run_plainly(site, task, words=()):
+    """Do a task without checkpointing, a search or rounded widths."""
+    with site.patch.context() as patch:
+        patch.setattr(MicroBatches, "fit_training", lambda *_, **__: None)
+        patch.setattr(MicroBatches, "round_width", lambda _, length: length)
+        site.run(task, words=(*KEEP, *words))
+
+
+def watch_shapes(site):
+    """A list that gets the shape of each pass over real records."""
+    shapes, split = [], MicroBatches.split
+
+    def watch(*given, **named):
+        parts = split(*given, **named)
+        shapes.extend(tuple(part["input_ids"].shape) for part in parts)
+        return parts
+
+    site.patch.setattr(MicroBatches, "split", watch)
+    return shapes
+
+
+@pytest.mark.parametrize("kind", [SFT, TextClassification, TokenClassification])
+def test_the_defaults_fit_a_small_card_and_give_the_same_update(site, kind, capfd):
+    begin(site, kind)
+    large, plain, small = (site.task(1, attempt, **OPTIONS) for attempt in (1, 2, 3))
+    run_plainly(site, large)
+    leave_free(50)
+    with pytest.raises(torch.OutOfMemoryError):
+        run_plainly(site, plain)
+    capfd.readouterr()
+    shapes = watch_shapes(site)
+    site.run(small)
+    tokens = int(re.search(r"up to (\d+) tokens", "".join(capfd.readouterr()))[1])
+    assert 256 <= max(rows * width for rows, width in shapes) <= tokens < 2048
+    assert {width for _, width in shapes} <= {32, 256}
+    assert distance(site.update(small), site.update(large)) < 1e-3
+    one, other = site.exchange.receipt(large), site.exchange.receipt(small)
+    assert (one.steps, one.samples) == (other.steps, other.samples)
+    assert one.metrics["loss"] == pytest.approx(other.metrics["loss"], rel=1e-5)
+
+
+def test_checkpointing_and_the_search_leave_dropout_as_it_is(site):
+    begin(site, lengths=(15, 9, 4), attention_dropout=0.3, intermediate_size=32)
+    default, given = (site.task(1, attempt, steps=2, maxLength=16) for attempt in (1, 2))
+    site.run(default)
+    with site.patch.context() as patch:
+        patch.setattr(MicroBatches, "fit_training", lambda *_, **__: None)
+        site.run(given, words=KEEP)
+    assert distance(site.update(default), site.update(given)) < 1e-5
+
+
+def test_padded_packed_rows_give_the_same_update_within_the_models_positions(site):
+    begin(site, lengths=(90, 50, 30, 20), max_position_embeddings=150, intermediate_size=32)
+    plain, packed = (
+        site.task(steps=2, batchSize=4),
+        site.task(1, 2, steps=2, batchSize=4, packing=True),
+    )
+    run_plainly(site, plain)
+    shapes = watch_shapes(site)
+    site.run(packed)
+    assert set(shapes) == {(1, 150), (1, 64)}
+    assert distance(site.update(packed), site.update(plain)) < 1e-3
+
+
+def test_only_a_pass_that_the_records_need_fails_a_round_and_it_does_so_early(site):
+    begin(site, lengths=(20, 30))
+    leave_free(50)
+    site.run(site.task(steps=1, maxLength=2048))
+    shapes = watch_shapes(site)
+    with site.patch.context() as patch:  # the baseline Alone of a training with a budget
+        patch.setattr(trainer_module, "runs_local_only", lambda: True)
+        with pytest.raises(ContractError, match="record of 2048 tokens"):
+            site.run(site.task(1, 2, steps=1, maxLength=2048))
+    write_records(site, SFT, (20, 1900))
+    with pytest.raises(ContractError, match=r"1920 tokens.*recipe\.maxLength") as raised:
+        site.run(site.task(1, 3, steps=1, maxLength=2048))
+    assert raised.value.reason == "OutOfMemory"
+    write_records(site, SFT, LONG * 2)
+    with pytest.raises(ContractError, match=r"16 made-up records.*recipe\.microBatchSize"):
+        site.run(site.task(1, 4, batchSize=16, **OPTIONS), words=("--micro-batch-size=64",))
+    assert not shapes
+
+
+def test_an_evaluation_fits_a_small_card(site):
+    begin(site, lengths=LONG * 2)
+    large, small = (site.exchange.evaluate(attempt=attempt) for attempt in (1, 2))
+    site.run(large)
+    leave_free(40)
+    site.run(small)
+    one, other = (site.exchange.receipt(task).metrics for task in (large, small))
+    assert one == pytest.approx(other, rel=1e-5)
+
+
+@for_release
+def test_a_round_that_resumes_with_more_free_memory_gives_the_same_bits(site):
+    begin(site, attention_dropout=0.3)
+    whole, broken, resumed = (
+        site.task(2, attempt, steps=2, maxLength=256) for attempt in (1, 2, 3)
+    )
+    leave_free(50)
+    site.run(whole)
+    resume, step = Round.resume, Round.step
+
+    def fail(rnd):
+        step(rnd)
+        raise MemoryError
+
+    site.patch.setattr(Round, "resume", lambda rnd, **parts: resume(rnd, every=1, **parts))
+    with site.patch.context() as patch:
+        patch.setattr(Round, "step", fail)
+        with pytest.raises(MemoryError):
+            site.run(broken)
+    torch.cuda.set_per_process_memory_fraction(1.0)
+    site.run(resumed)
+    assert np.array_equal(site.update(whole), site.update(resumed))
+
+
+def test_with_a_budget_the_defaults_fit_a_small_card_and_give_the_same_gradients(site):
+    site.patch.setattr(budget, "draw_noise", lambda _: 200.0)
+    begin(site, lengths=(250, 30, 9), num_hidden_layers=8)
+    words, options = ("--one-record-per-patient",), {"steps": 1, "batchSize": 8, "maxLength": 256}
+    large, plain, small = (
+        replace(site.task(1, attempt, **options), budget=BUDGET, unit="Samples")
+        for attempt in (1, 2, 3)
+    )
+    with watch_steps(site.patch) as steps:
+        run_plainly(site, large, words)
+        leave_free(30)
+        with pytest.raises(ContractError, match=r"256 tokens.*keepActivations"):
+            run_plainly(site, plain, words)
+        site.run(small, words=words)
+    (expected, *_), (found, *_) = steps
+    assert found.dist(expected) < 1e-4 * expected.norm()
+
+
+def test_a_model_without_checkpointing_trains_unless_it_is_required(site, capfd):
+    site.patch.setattr(transformers.LlamaPreTrainedModel, "supports_gradient_checkpointing", False)
+    site.begin("--lora")
+    site.run(site.task(steps=1, maxLength=16))
+    assert "does not support activation checkpointing" in "".join(capfd.readouterr())
+    with pytest.raises(ContractError, match="gradientCheckpointing: a llama model"):
+        site.run(site.task(1, 2, gradientCheckpointing=True))
+
+
+def test_the_search_leaves_no_trace(tmp_path):
+    a_model(attention_dropout=0.5).save_pretrained(tmp_path)
+    a_tokenizer().save_pretrained(tmp_path)
+    tuning = read_tuning("SFT", {"maxLength": 16}, lora=False)
+    recipe = SFT(tmp_path, parse_arguments("SFT", []), tuning, rank=None, bf16=False)
+    trainer, model = (
+        RecipeTrainer(recipe, tmp_path, micro_batch_size=None, bf16=False),
+        recipe.model,
+    )
+    model.register_buffer("passes", torch.zeros((), device="cuda"))
+
+    def count_pass(*_):
+        model.passes += 1
+
+    model.register_forward_hook(count_pass)
+
+    def read_state():
+        generators = torch.get_rng_state(), torch.cuda.get_rng_state()
+        return [one.clone() for one in (*generators, *model.state_dict().values())]
+
+    before = read_state()
+    assert trainer._fit_training([recipe.make_up(4)], tuning) == 4096
+    assert all(map(torch.equal, before, read_state()))
+    assert all(weight.grad is None for weight in model.parameters())
+    assert not model.training
+
+
+@for_release
+@pytest.mark.parametrize("fsdp", [False, True])
+def test_ranks_agree_on_what_the_smaller_card_fits(site, fsdp):
+    if torch.cuda.device_count() < 2:
+        pytest.skip("needs two GPUs")
+    begin(site, lengths=LONG * 2)
+    one = site.task(batchSize=16, **OPTIONS)
+    two = site.task(1, 2, batchSize=16, fsdp=fsdp, **OPTIONS)
+    site.run(one)
+    setup = "\n".join(
+        [
+            f"import gc, os, torch\nMIB = {MIB}\n{inspect.getsource(leave_free)}",
+            "if os.environ['RANK'] == '1':\n    torch.cuda.set_device(1)\n    leave_free(50)",
+        ]
+    )
+    env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
+    script = write_script(site, setup=setup)
+    ended = site.exchange.run(script, two, processes=2, arguments=site.words, env=env)
+    assert ended.code == 0, ended.log
+    assert 256 <= int(re.search(r"up to (\d+) tokens", ended.log)[1]) < 2048
+    assert distance(site.update(two), site.update(one)) < 1e-3

@@ -1,0 +1,168 @@
+"""Finds how many tokens a pass may have on a GPU, by measuring passes over made-up records."""
+
+import contextlib
+import gc
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch.distributed.tensor import DTensor
+
+from fedtrain.errors import ContractError
+from fedtrain.recipes.training.recipe import Recipe
+
+Shape = tuple[int, int]
+"""The rows of a pass, and their width in tokens."""
+
+_FEWEST_TOKENS = 128
+_FRAGMENTATION = 1.25
+"""A pass is given this multiple of what it allocates, because real ones vary in shape."""
+
+
+def list_shapes(width: int, most_tokens: int) -> list[Shape]:
+    """The passes to try for rows of at most `width` tokens, each about twice the one before.
+
+    Each takes at least the memory of any pass that has no more tokens.
+    """
+    shapes, tokens = [], most_tokens
+    while tokens >= _FEWEST_TOKENS:
+        shapes.append((max(1, tokens // width), min(width, tokens)))
+        tokens //= 2
+    return sorted(set(shapes))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryProbe:
+    """Measures made-up passes through `recipe.model`, which must not be in DDP.
+
+    All methods are collective, and give every rank the same answer.
+
+    Args:
+        run_pass: Makes a pass of a shape, which has collectives only if `is_sharded`.
+        training: Whether the passes compute gradients.
+        reserved: The bytes that a step will need besides the pass, and that are not yet allocated.
+    """
+
+    recipe: Recipe
+    device: torch.device
+    run_pass: Callable[[Shape], object]
+    is_sharded: bool
+    training: bool
+    reserved: int = 0
+
+    def find_largest(self, shapes: Sequence[Shape]) -> Shape | None:
+        """The largest of `list_shapes` that fits with room to spare, if any does."""
+        if not self.is_sharded:
+            fitting = (one for one in reversed(shapes) if self._is_ample(self._measure(one)))
+            return next(fitting, None)
+        # A rank that runs out of memory would leave the others waiting for its shards, so each pass
+        # is tried only if the smaller ones predict that it fits.
+        found = None
+        needs: list[float] = []
+        for shape in shapes:
+            if found is not None:
+                expected = _extrapolate(needs, math.prod(shape) / math.prod(found))
+                if not self._agree(expected <= self._count_free()):
+                    break
+            needs.append(self._measure(shape))
+            if not self._is_ample(needs[-1]):
+                break
+            found = shape
+        return found
+
+    def require(self, shape: Shape) -> None:
+        """Raise ContractError (OutOfMemory) unless a pass fits, however narrowly."""
+        if not self._agree(self._measure(shape) + self.reserved <= self._count_free()):
+            raise out_of_memory_error(self.recipe, shape, self.device)
+
+    def _is_ample(self, need: float) -> bool:
+        # From its second pass on, a step holds the gradients from the start.
+        gradients = count_trained_bytes(self.recipe.model) if self.training else 0
+        return self._agree(need * _FRAGMENTATION + gradients + self.reserved <= self._count_free())
+
+    def _measure(self, shape: Shape) -> float:
+        """The bytes that a pass allocates at its peak, or infinity if the GPU has too few."""
+        before = torch.cuda.memory_allocated(self.device)
+        torch.cuda.reset_peak_memory_stats(self.device)
+        try:
+            with _preserve_state(self.recipe.model, self.device, training=self.training):
+                self.run_pass(shape)
+        except torch.OutOfMemoryError as error:
+            if self.is_sharded:  # the other ranks are in a collective, and end with this one
+                raise out_of_memory_error(self.recipe, shape, self.device) from error
+        else:
+            return torch.cuda.max_memory_allocated(self.device) - before
+        gc.collect()  # the frames of the failed pass hold its tensors
+        return math.inf
+
+    def _count_free(self) -> float:
+        """The bytes that this process can still allocate."""
+        torch.cuda.empty_cache()
+        free, total = torch.cuda.mem_get_info(self.device)
+        allowed = total * torch.cuda.get_per_process_memory_fraction(self.device)
+        usable = min(allowed, free + torch.cuda.memory_reserved(self.device))
+        return usable - torch.cuda.memory_allocated(self.device)
+
+    def _agree(self, is_true: bool) -> bool:
+        """Whether something is true on all ranks."""
+        if not torch.distributed.is_initialized():
+            return is_true
+        votes = torch.tensor(int(is_true), device=self.device)
+        torch.distributed.all_reduce(votes, torch.distributed.ReduceOp.MIN)
+        return bool(votes)
+
+
+def _extrapolate(needs: Sequence[float], factor: float) -> float:
+    """A high estimate for a pass with `factor` times the tokens of the last one in `needs`.
+
+    Most memory grows at most linearly, but that of attention may grow with the square.
+    """
+    increase = needs[-1] - needs[-2] if len(needs) > 1 else 0
+    return max(factor * needs[-1], needs[-1] + factor**2 * increase)
+
+
+@contextlib.contextmanager
+def _preserve_state(model: Any, device: torch.device, *, training: bool) -> Iterator[None]:
+    """Set the model's mode for a pass that leaves no trace in gradients, buffers or generators."""
+    was_training = model.training
+    gradients = [(weight, weight.grad) for weight in model.parameters()]
+    buffers = [(buffer, buffer.to("cpu", copy=True)) for buffer in model.buffers()]
+    model.train(training)
+    model.zero_grad()
+    try:
+        with torch.random.fork_rng([device]), torch.set_grad_enabled(training):
+            yield
+    finally:
+        model.train(was_training)
+        model.zero_grad()
+        for weight, gradient in gradients:
+            weight.grad = gradient
+        for buffer, values in buffers:
+            buffer.copy_(values)
+
+
+def count_trained_bytes(model: Any) -> int:
+    """The size of this rank's part of the trained weights."""
+    trained = (weight for weight in model.parameters() if weight.requires_grad)
+    return sum((one.to_local() if isinstance(one, DTensor) else one).nbytes for one in trained)
+
+
+def out_of_memory_error(recipe: Recipe, shape: Shape, device: torch.device) -> ContractError:
+    """The error for a made-up pass that does not fit, with the remedies that are left."""
+    (rows, width), args, is_gpu = shape, recipe.args, device.type == "cuda"
+    remedies = {
+        "lower or remove recipe.microBatchSize": rows > 1 and args.micro_batch_size,
+        "remove recipe.keepActivations": is_gpu and args.keep_activations,
+        "lower recipe.maxLength": True,
+        "set recipe.gradientCheckpointing": not is_gpu,
+        "add spec.adapters": not args.lora,
+    }
+    advice = ", ".join(remedy for remedy, applies in remedies.items() if applies)
+    records = "a made-up record" if rows == 1 else f"a micro-batch of {rows} made-up records"
+    return ContractError(
+        "OutOfMemory",
+        f"{records} of {width} tokens does not fit into {'GPU ' if is_gpu else ''}memory; "
+        f"{advice}, or see whether recipe.quantization or recipe.fsdp can shrink the model",
+    )

@@ -1,0 +1,122 @@
+"""Splits a rank's share of a step into passes that suit its device."""
+
+import math
+from collections.abc import Callable
+
+import torch
+
+from fedtrain.recipes.training.batches import (
+    Batch,
+    Records,
+    count_tokens,
+    pad_records,
+    split_batch,
+    split_record,
+    widen_batch,
+)
+from fedtrain.recipes.training.memory import MemoryProbe, Shape, list_shapes
+from fedtrain.recipes.training.packing import pack_batch
+from fedtrain.recipes.training.recipe import Recipe
+
+_TOKENS = {"cpu": 1024, "cuda": 4096}
+"""Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
+_PADDING_PER_PASS = {"cpu": 128, "cuda": math.inf}
+"""The tokens of padding that take as long as one more pass; on a GPU, this was not measured."""
+_SHORT_WIDTHS = (16, 32, 64)
+_WIDTH_MULTIPLE = 128
+"""cuDNN builds and keeps an attention graph for each shape, so a GPU gets only a few widths."""
+
+
+class MicroBatches:
+    """Micro-batches of `size` records or, if that is None, of at most `tokens` tokens.
+
+    A row that is longer than `tokens` gets a pass of its own.
+    """
+
+    def __init__(self, recipe: Recipe, device: torch.device, size: int | None) -> None:
+        self._recipe, self._device = recipe, device
+        self.size, self.tokens = size, _TOKENS[device.type]
+        # A head on stored features reads no tokens, and takes hardly any memory.
+        self.needs_fitting = device.type == "cuda" and "features" not in recipe.make_up(2)
+        self.is_measured = False
+        self._rounds_widths = self.needs_fitting and not _has_long_rope(recipe.model)
+
+    def split(self, batch: Batch, *, pack: bool = False) -> list[Batch]:
+        if pack:
+            rows = pack_batch(batch, size=self.size, tokens=self._recipe.limit_length(self.tokens))
+            return [self.widen(row) for row in rows]
+        waste, widths = _PADDING_PER_PASS[self._device.type], self.round_width
+        return split_batch(batch, size=self.size, tokens=self.tokens, waste=waste, widths=widths)
+
+    def round_width(self, length: int) -> int:
+        """The width to which rows of `length` tokens are padded, within the model's positions."""
+        if not self._rounds_widths:
+            return length
+        multiple = _WIDTH_MULTIPLE * math.ceil(length / _WIDTH_MULTIPLE)
+        width = next((width for width in _SHORT_WIDTHS if length <= width), multiple)
+        return max(length, self._recipe.limit_length(width))
+
+    def widen(self, batch: Batch) -> Batch:
+        return widen_batch(batch, self.round_width(batch["input_ids"].shape[1]))
+
+    def make_up(self, shape: Shape, *, pack: bool = False) -> Batch:
+        """The most demanding batch of a shape, in which attention needs a mask."""
+        rows, width = shape
+        if pack and width > 2:
+            batch = pad_records(map(self._recipe.make_up, (width - 2, 2)))
+            return pack_batch(batch, size=None, tokens=width)[0]
+        lengths = [width] * (rows - 1) + [width - 1]
+        return widen_batch(pad_records(map(self._recipe.make_up, lengths)), width)
+
+    def fit_tokens(self, probe: MemoryProbe, max_length: int, *, pack: bool = False) -> None:
+        """Lower `tokens` to what fits the GPU; collective."""
+        most = _TOKENS[self._device.type]
+        width = self.round_width(self._recipe.limit_length(most if pack else max_length))
+        shapes = [one for one in list_shapes(width, most) if not pack or one[0] == 1]
+        self.tokens = math.prod(probe.find_largest(shapes or [(1, width)]) or (1, 1))
+        self.is_measured = True
+
+    def fit_training(
+        self,
+        probe: MemoryProbe,
+        max_length: int,
+        *,
+        rows: int,
+        pack: bool,
+        find_longest: Callable[[], int],
+    ) -> None:
+        """Choose `tokens`, and try the largest pass that it does not limit; collective.
+
+        Args:
+            rows: This rank's records in a step.
+            find_longest: Returns the length of the longest row, so that short records do not fail
+                for a `max_length` that they never reach.
+
+        Raises:
+            ContractError: That pass does not fit (OutOfMemory).
+        """
+        if self.size is not None and not pack:
+            probe.require((min(self.size, rows), self.round_width(find_longest())))
+            return
+        self.fit_tokens(probe, max_length, pack=pack)
+        if self.tokens >= self.round_width(self._recipe.limit_length(max_length)):
+            return
+        if (width := self.round_width(find_longest())) > self.tokens:
+            probe.require((1, width))
+
+    def describe(self, *, pack: bool = False) -> str:
+        if self.size is not None and not pack:
+            return f"a micro-batch has up to {self.size} records, as recipe.microBatchSize says"
+        if self.tokens == 1:
+            return "a micro-batch has one record, because GPU memory is tight"
+        return f"a micro-batch has up to {self.tokens} tokens, or one longer record"
+
+
+def find_longest_row(records: Records) -> int:
+    rows = (row for at in range(len(records)) for row in split_record(records[at]))
+    return max(map(count_tokens, rows))
+
+
+def _has_long_rope(model: torch.nn.Module) -> bool:
+    """Whether the rotary embedding changes with the width of a batch, as in Phi-3."""
+    return any("longrope" in str(vars(layer).get("rope_type")) for layer in model.modules())
