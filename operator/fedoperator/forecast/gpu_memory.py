@@ -1,7 +1,7 @@
 """Estimates the bytes of tensors that a recipe has on each GPU at the peak of a step.
 
-The peak is what stays (weights and the optimizer's state) plus the largest of four moments: the end
-of the forward pass, the loss's backward pass, a block's backward pass, and the end of that pass.
+The peak is what stays (weights and the optimizer's state) plus the largest of five moments: the end
+of the forward pass, and the backward pass of the loss, the last block, the first and the embedding.
 Every term is the size of a tensor, for a GPU that computes in bfloat16: a factor of 2 is a value in
 bfloat16, and 4 one in float32. `python -m benchmarks.gpu_memory` compares it with a simulation.
 """
@@ -122,22 +122,24 @@ class _Step:
 
         saved = self.tokens * self._count_saved() + self.adapts_experts * 2 * model.block_experts
         each = saved if setup.keeps_activations else self.tokens * self.state * model.hidden
-        # The mask, the last norm's tensors, and the hidden states of the learned tokens.
-        ends = self.tokens * (self.width + (4 + 2 * self.state) * model.hidden)
         casts = self._count_casts()
-        kept = model.layers * each + ends + (casts if setup.keeps_activations else 0)
+        activations = model.layers * each + self.tokens * self.width  # and the mask
+        kept = activations + (casts if setup.keeps_activations else 0)
         again = 0 if setup.keeps_activations else saved + casts / model.layers
         block = again + self.tokens * self._count_flowing() + self._count_block_weights()
 
         # FSDP holds the embedding and the output layer whole, and twice while it gathers them.
         root = 2 * self.root if self.is_sharded else 0
         head_gradient = self.is_full * (2 if self.is_sharded else 4) * self.head
-        # Each piece of the loss has a gradient of its own, and float32 needs two casts for it.
-        loss = self._count_loss() + head_gradient * (2 if self.is_sharded else 3)
-        forward = model.layers * each + ends + casts + self._count_loss()
+        # The last norm's tensors, and the hidden states of the learned tokens.
+        ends = self.tokens * (4 + 2 * self.state) * model.hidden
+        # The pieces of the loss add up the output layer's gradient in bfloat16, and each casts the
+        # layer again if it is in float32. A piece's own gradient comes after its logits are freed.
+        summed = 2 * self.head * (self.is_full + self.has_wide_weights)
+        loss = summed + max(self._count_loss(), self.is_full * 2 * self.head)
         return lasting + max(
-            earlier + root + forward,
-            earlier + root + kept + max(root, loss) + self.is_sharded * 2 * self.block,
+            earlier + root + activations + ends + casts + self._count_loss(),
+            earlier + root + kept + ends + max(root, loss + self.is_sharded * 2 * self.block),
             earlier + root + kept + head_gradient + block,
             gradients + root + head_gradient * self.is_sharded + block - again + saved,
             gradients + self._count_last_gradients(accumulates=bool(earlier)),
@@ -173,8 +175,9 @@ class _Step:
     def _count_flowing(self) -> int:
         """The bytes per token of the gradients that exist at once in a block's widest part."""
         model, experts = self.model, self.model.experts
-        # Two gradients replace the MLP's result. With LoRA, one of them is in float32.
-        dense = (4 if self.is_full else 6) * model.inner
+        # The gradient of the activation's result replaces it, and each of its inputs gets one.
+        # Before that, LoRA adds a gradient in bfloat16 and its cast to float32.
+        dense = (2 * (1 + model.family.is_gated) if self.is_full else 6) * model.inner
         routed = self.state * experts.active * 2 * max(experts.inner, model.hidden)
         return max(dense, routed) + self.state * model.hidden
 
@@ -213,8 +216,8 @@ class _Step:
         """The bytes beside the finished gradients, when that of the embedding arrives."""
         if not self.is_full:
             return 0
-        if self.is_sharded:  # FSDP copies them to float32 to reduce them
-            return (2 + 4) * self.root + 4 * self.block
+        if self.is_sharded:  # FSDP copies them to float32, and only then makes this rank's shard
+            return (2 + 4) * self.root - (0 if accumulates else 4 * self.root // self.setup.shards)
         is_shared = self.model.is_tied and self.setup.has_head
         # Clipping makes two copies of one gradient at a time.
         return 4 * self.model.embedding * (2 if self.setup.private else is_shared + accumulates)
