@@ -10,6 +10,7 @@ from fedoperator.forecast.model_shape import FAMILIES, UnknownModelError, read_s
 
 EXPERTS = {"num_experts": 6, "num_experts_per_tok": 2, "moe_intermediate_size": 640}
 VISION = {"hidden_size": 768, "intermediate_size": 3072, "num_hidden_layers": 3}
+VISION["vision_use_head"] = False  # Gemma 3 reads the patches, and needs no pooling head
 
 
 def a_config(kind: str) -> dict[str, Any]:
