@@ -51,8 +51,10 @@ def test_a_family_has_the_matrices_of_its_model_in_transformers(kind: str) -> No
 def test_the_formula_has_the_constants_of_the_recipes() -> None:
     from fedtrain.recipes.sft import pieces
     from fedtrain.recipes.text_classification import features
+    from fedtrain.recipes.training import micro_batches
 
     assert gpu_memory._LOGITS_PER_PIECE == pieces._LOGITS_PER_PIECE
+    assert gpu_memory._WIDTH_MULTIPLE == micro_batches._WIDTH_MULTIPLE
     assert features._BATCH_TOKENS["cuda"] == gpu_memory._FEATURE_TOKENS
 
 

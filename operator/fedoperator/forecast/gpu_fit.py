@@ -31,7 +31,7 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
     recipe, trainer, strategy = spec.recipe, spec.trainer_for(party), spec.effective_strategy
     assert recipe is not None
     micro_batch = (party.recipe and party.recipe.micro_batch_size) or recipe.micro_batch_size
-    rank = spec.adapters and (party.adapter_rank or spec.adapters.rank or _DEFAULT_RANK)
+    rank = (party.adapter_rank or spec.adapters.rank or _DEFAULT_RANK) if spec.adapters else None
     return Setup(
         has_head=recipe.name == "SFT",
         trains=not spec.only_evaluates and party.name in spec.by_name,
