@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 import torch
 from torch.nn import functional
+from torch.utils.checkpoint import checkpoint
 
 from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft.recipe import SFT
@@ -110,6 +111,13 @@ def test_any_other_change_of_the_logits_keeps_them_whole(tmp_path: Path, change:
 def test_the_cpu_computes_all_logits_at_once(tmp_path: Path) -> None:
     recipe = a_recipe(tmp_path, a_model(), device="cpu")
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == 10
+
+
+def test_pieces_can_be_part_of_a_checkpoint_as_in_a_private_pass(tmp_path: Path) -> None:
+    recipe = a_recipe(tmp_path, a_model())
+    compute = recipe.compute_losses
+    recipe.compute_losses = lambda *given: checkpoint(compute, *given, use_reentrant=False)
+    assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == TOKENS
 
 
 def test_a_row_that_learns_nothing_still_reaches_every_weight(tmp_path: Path) -> None:

@@ -8,12 +8,14 @@ import torch
 
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.recipes.training import script
+from tests.support.recipes.classifier import ClassifierSite, an_encoder, save_base
 from tests.support.recipes.sft import Site, a_model, distance, write_script
 
 pytestmark = pytest.mark.gpu
 
 WATCH = """
 import torch
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 from fedtrain.recipes.sft import pieces
 pieces._LOGITS_PER_PIECE = 2 * 32
 
@@ -25,26 +27,34 @@ def note_piece(*given, score=pieces.score_logits):
     seen.add(f"<piece of {len(given[0])}>")
     return score(*given)
 
+def note_step(optimizer, *_):
+    seen.update(f"<step in {p.dtype}>" for group in optimizer.param_groups for p in group["params"])
+
 seen, pieces.score_logits = set(), note_piece
 torch.nn.modules.module.register_module_forward_pre_hook(watch)
+register_optimizer_step_pre_hook(note_step)
 """
 
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    if torch.cuda.device_count() < 2:
-        pytest.skip("needs two GPUs")
     site = Site(tmp_path, monkeypatch)
+    a_model(tie_word_embeddings=True).bfloat16().save_pretrained(site.base)
     yield site
     site.exchange.stop()
 
 
-def train_alone_and_on_two(site: Site, *, bf16: bool, fsdp: bool) -> tuple[float, str]:
+def train_alone_and_on_two(
+    site: Site, *, bf16: bool, fsdp: bool, **options: object
+) -> tuple[float, str]:
     """The distance between the two updates, and the log of the two ranks."""
+    if torch.cuda.device_count() < 2:
+        pytest.skip("needs two GPUs")
+    if bf16 and not torch.cuda.is_bf16_supported(including_emulation=False):
+        pytest.skip("needs a GPU with bfloat16")
     site.patch.setattr(script, "has_fast_bf16", lambda: bf16)
-    a_model(tie_word_embeddings=True).bfloat16().save_pretrained(site.base)
     site.begin()
-    options = {"batchSize": 3, "packing": True}  # in the last step, one rank has no record
+    options["batchSize"] = 3  # in the last step, one rank has no record
     one, two = site.task(**options), site.task(1, 2, fsdp=fsdp, **options)
     site.run(one)
     ended = site.exchange.run(
@@ -55,7 +65,8 @@ def train_alone_and_on_two(site: Site, *, bf16: bool, fsdp: bool) -> tuple[float
         env={BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"},
     )
     assert ended.code == 0, ended.log
-    assert "<piece of 2>" in ended.log
+    assert "<step in torch.float32>" in ended.log
+    assert "<step in torch.bfloat16>" not in ended.log
     assert "on cpu>" not in ended.log
     alone, shared = (site.exchange.receipt(task).metrics["loss"] for task in (one, two))
     assert shared == pytest.approx(alone, rel=2e-2 if bf16 else 1e-5)
@@ -63,9 +74,8 @@ def train_alone_and_on_two(site: Site, *, bf16: bool, fsdp: bool) -> tuple[float
 
 
 def test_sharded_ranks_gather_bfloat16_and_never_run_the_model_on_the_cpu(site: Site) -> None:
-    if not torch.cuda.is_bf16_supported(including_emulation=False):
-        pytest.skip("needs a GPU with bfloat16")
-    apart, log = train_alone_and_on_two(site, bf16=True, fsdp=True)
+    apart, log = train_alone_and_on_two(site, bf16=True, fsdp=True, packing=True)
+    assert "<piece of 2>" in log
     assert apart < 0.2  # Adam magnifies rounding
     assert "<torch.bfloat16 on cuda>" in log
     assert "<torch.float32 on cuda>" not in log
@@ -74,6 +84,20 @@ def test_sharded_ranks_gather_bfloat16_and_never_run_the_model_on_the_cpu(site: 
 @pytest.mark.release
 @pytest.mark.parametrize("fsdp", [True, False])
 def test_two_ranks_in_float32_train_as_one_does(site: Site, fsdp: bool) -> None:
-    apart, log = train_alone_and_on_two(site, bf16=False, fsdp=fsdp)
+    apart, log = train_alone_and_on_two(site, bf16=False, fsdp=fsdp, packing=True)
+    assert "<piece of 2>" in log
     assert apart < 1e-3
     assert "<torch.bfloat16 on cuda>" not in log
+
+
+@pytest.mark.release
+def test_a_sharded_classifier_passes_its_probe_in_bfloat16(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = ClassifierSite(tmp_path, monkeypatch)
+    save_base(site.base, an_encoder().bfloat16())
+    try:
+        _, log = train_alone_and_on_two(site, bf16=True, fsdp=True)
+    finally:
+        site.exchange.stop()
+    assert "<torch.float32 on cuda>" not in log

@@ -16,7 +16,7 @@ from fedtrain.contract import BASE_ENV, DATA_ENV, ModelRef, ParticipantTask
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.recipes.data import DataOptions
-from fedtrain.recipes.sft import logits, recipe
+from fedtrain.recipes.sft import recipe
 from fedtrain.recipes.training import script
 from tests.support.participant.exchange import Exchange, Federation
 from tests.support.recipes.records import prepare
@@ -116,16 +116,18 @@ def limit_memory(patch: pytest.MonkeyPatch, is_too_much: Callable[[torch.Tensor]
     def warn(values: torch.Tensor) -> None:
         os.write(2, f"[W] little memory is left after {values.numel()} values\n".encode())
 
-    def compute(model: Any, batch: Any, head: Any) -> Any:
+    score = recipe.SFT._score
+
+    def compute(sft: recipe.SFT, model: Any, batch: Any) -> Any:
         warn(ids := batch["input_ids"])
         if is_too_much(ids):
             raise torch.OutOfMemoryError(f"Tried to allocate {ids.numel()} MiB")
-        scores, targets = logits.compute_logits(model, batch, head)
-        if scores.requires_grad:
-            scores.register_hook(warn)  # type: ignore[no-untyped-call]
-        return scores, targets
+        losses, wrong = score(sft, model, batch)
+        if losses.requires_grad:
+            losses.register_hook(warn)  # type: ignore[no-untyped-call]
+        return losses, wrong
 
-    patch.setattr(recipe, "compute_logits", compute)
+    patch.setattr(recipe.SFT, "_score", compute)
 
 
 def distance(one: np.ndarray, other: np.ndarray) -> float:
