@@ -53,11 +53,11 @@ class Pieces:
         """The result of `score_logits` for the learned tokens; `wrapped` is `model`, or its DDP."""
         labels = shift_labels(batch["labels"])
         learned = labels != IGNORED
-        targets = labels[learned].split(self.tokens)
+        targets = torch.split(labels[learned], self.tokens)
         scores: list[tuple[Tensor, Tensor]] = []
 
         def score_states(_: Any, given: tuple[Tensor]) -> Tensor:
-            for piece in zip(given[0][learned].split(self.tokens), targets, strict=True):
+            for piece in zip(torch.split(given[0][learned], self.tokens), targets, strict=True):
                 scores.append(checkpoint(self._score_piece, *piece, use_reentrant=False))
             return given[0][:1, :0]  # the model continues with the logits of no token
 
