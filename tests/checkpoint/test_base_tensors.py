@@ -190,6 +190,12 @@ for rnd in rounds(model, optimizer=optimizer):
 """
 
 
+def build_as_in_script():
+    torch.manual_seed(0)
+    base = nn.Sequential(nn.Linear(64, 63), nn.Dropout(), nn.Linear(63, 64))
+    return get_peft_model(base, LoraConfig(r=2, target_modules=["0"]))
+
+
 def run_script(federation, number, processes=0, **env):
     """The step that an attempt in real processes began with, and the digest of its update."""
     exchange, task = federation.exchange, federation.exchange.train(attempt=number)
@@ -201,7 +207,25 @@ def run_script(federation, number, processes=0, **env):
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("wrap", [pytest.param("ddp", marks=for_release), "fsdp"])
+def test_a_sharded_checkpoint_has_no_frozen_weight_and_resumes_without_shards(federation, forked):
+    attempts = Attempts(federation, build_as_in_script())
+    run_script(federation, 9, 2, WRAP="fsdp", STOP="")
+    assert list_saved(federation) == set()
+    assert attempts.run(build_as_in_script())[0] == 2
+
+
+@pytest.mark.processes
+def test_a_checkpoint_of_the_last_release_resumes_to_the_same_bits(federation, tmp_path):
+    attempts = Attempts(federation, build_as_in_script())
+    _, digest = attempts.run(build_as_in_script())
+    run_script(federation, 9, STOP="", PYTHONPATH=unpack_release("216ec15e", tmp_path / "old"))
+    assert "2.weight" in list_saved(federation)
+    assert attempts.run(build_as_in_script()) == (2, digest)
+
+
+@for_release
+@pytest.mark.processes
+@pytest.mark.parametrize("wrap", ["ddp", "fsdp"])
 def test_several_ranks_save_no_frozen_weight_and_resume_to_the_same_bits(federation, forked, wrap):
     forked.publish_initial(SCRIPT, processes=1)
     run = functools.partial(run_script, federation, processes=2, WRAP=wrap)

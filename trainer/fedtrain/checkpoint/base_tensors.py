@@ -128,6 +128,6 @@ def _hash(tensor: Tensor) -> str | None:
         return None
     digest = blake3(f"{tensor.dtype} {list(tensor.shape)}".encode())
     if tensor.numel():
-        for piece in tensor.contiguous().view(-1).view(torch.uint8).split(_PIECE_BYTES):
+        for piece in torch.split(tensor.contiguous().view(-1).view(torch.uint8), _PIECE_BYTES):
             digest.update(piece.cpu().numpy().data)
     return digest.hexdigest()
