@@ -90,6 +90,8 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
         return args[0] if schema.returns else None
     if any(argument.name == "generator" for argument in schema.arguments):
         kwargs["generator"] = _derive_generator(kwargs.get("generator"), device)
+    elif name == "native_dropout" and not hollow:  # it takes no generator, but uses the default one
+        op = functools.partial(_run_with_generator, _derive_generator(None, device), op)
     outs = [kwargs[argument.name] for argument in schema.arguments if argument.is_out]
     call = _Call(device, outs, hollow=hollow)
     result = op(*tree_map(call.to_host, args), **tree_map(call.to_host, kwargs))
@@ -163,6 +165,16 @@ def _resolve_masks(indices: Iterable[torch.Tensor | None]) -> list[torch.Tensor 
         else:
             resolved.append(index)
     return resolved
+
+
+def _run_with_generator(generator: torch.Generator, op: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Run a CPU kernel as if `generator` were the default one, which stays as it is."""
+    before = torch.get_rng_state()
+    torch.set_rng_state(generator.get_state())
+    try:
+        return op(*args, **kwargs)
+    finally:
+        torch.set_rng_state(before)
 
 
 def _derive_generator(generator: torch.Generator | None, device: torch.device) -> torch.Generator:

@@ -67,6 +67,18 @@ def test_random_numbers_follow_the_seed_and_need_a_generator_of_the_gpu() -> Non
         torch.empty(2, device="cuda").normal_(generator=torch.Generator())
 
 
+def test_dropout_draws_from_the_generator_of_the_gpu() -> None:
+    def drop() -> torch.Tensor:
+        return nn.functional.dropout(torch.ones(256, device="cuda"))
+
+    on_cpu, on_gpu = torch.get_rng_state(), torch.cuda.get_rng_state()
+    first = drop()
+    assert not torch.equal(drop(), first)
+    torch.cuda.set_rng_state(on_gpu)
+    assert torch.equal(drop(), first)
+    assert torch.equal(torch.get_rng_state(), on_cpu)
+
+
 def test_a_step_with_autocast_and_a_fused_optimizer_changes_the_weights() -> None:
     model = nn.Sequential(nn.Conv1d(2, 2, 1), nn.Linear(4, 4)).cuda()
     before = model[1].bias.clone()
