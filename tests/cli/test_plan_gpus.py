@@ -4,6 +4,7 @@ import argparse
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from huggingface_hub import constants
 
 from benchmarks.gpu_memory.rows import BERT_LARGE, LLAMA_8B, LLAMA_70B, QWEN3_8B
 from fedoperator.cli import main
+from fedoperator.cli.commands.plan import base_config
 from fedoperator.cli.commands.plan.gpus import parse_memory
 from tests.support.hf_mirror import OLD, Mirror
 
@@ -215,24 +217,41 @@ def test_a_size_may_be_given_as_nvidia_smi_prints_it() -> None:
     assert parse_memory("north=23034MiB") == ("north", 23034 * 2**20)
 
 
-def test_only_the_config_is_fetched_from_the_hub_and_the_cache_stays_as_it_is(
-    plan: Planner, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    hub, cache = Mirror(), plan.folder / "cache"
+@pytest.fixture
+def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mirror]:
+    hub = Mirror()
     hub.repositories["org/big"] = {OLD: {"config.json": json.dumps(LLAMA_8B).encode(), "w": b""}}
     for name, value in {
         "ENDPOINT": hub.url,
         "HUGGINGFACE_CO_URL_TEMPLATE": hub.url + "/{repo_id}/resolve/{revision}/{filename}",
-        "HF_HUB_CACHE": str(cache),
+        "HF_HUB_CACHE": str(tmp_path / "cache"),
         "HF_HUB_OFFLINE": False,
+        "HF_HUB_DISABLE_TELEMETRY": True,
         "HF_HUB_DISABLE_IMPLICIT_TOKEN": True,
     }.items():
         monkeypatch.setattr(constants, name, value)
-    try:
-        fetched = plan.count(config=None, model={"base": {"hub": "org/big"}})
-        (gated,) = plan.list_groups(config=None, model={"base": {"hub": "org/gated"}})
-    finally:
-        hub.stop()
+    yield hub
+    hub.stop()
+
+
+def test_a_hub_that_does_not_answer_is_not_asked_again(
+    plan: Planner, hub: Mirror, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub.silent, callers = "resolve", []
+    monkeypatch.setattr(hub, "verify_request", lambda _, caller: callers.append(caller) or True)
+    monkeypatch.setattr(base_config, "_HUB_SECONDS", 0.2)
+    code, output = plan.run(config=None, model={"base": {"hub": "org/big"}})
+    assert code == 0
+    assert "cannot tell" in output
+    assert len(callers) <= 1
+
+
+def test_only_the_config_is_fetched_from_the_hub_and_the_cache_stays_as_it_is(
+    plan: Planner, hub: Mirror
+) -> None:
+    cache = plan.folder / "cache"
+    fetched = plan.count(config=None, model={"base": {"hub": "org/big"}})
+    (gated,) = plan.list_groups(config=None, model={"base": {"hub": "org/gated"}})
     assert (fetched, hub.downloads, cache.exists()) == (plan.count(), ["config.json"], False)
     assert "--model" in gated["unknown"]
     local = ("--model", str(plan.folder))

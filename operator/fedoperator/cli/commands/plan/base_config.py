@@ -11,6 +11,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.forecast.model_shape import UnknownModelError
 
 _FILE = "config.json"
+_HUB_SECONDS = 10.0
 _LOCAL_COPY = f"pass --model with a folder that has the base model's {_FILE}"
 
 
@@ -73,6 +74,9 @@ def _fetch(name: str, revision: str | None) -> dict[str, Any]:
         cached = huggingface_hub.try_to_load_from_cache(name, _FILE, revision=revision)
         if isinstance(cached, str):
             return _parse(Path(cached))
+        # Ask once first, because the download retries for minutes if the network drops packets.
+        url = huggingface_hub.hf_hub_url(name, _FILE, revision=revision)
+        huggingface_hub.get_hf_file_metadata(url, timeout=_HUB_SECONDS)
         # In the usual cache, a snapshot without weights would mislead a later run that is offline.
         with tempfile.TemporaryDirectory() as cache:
             file = huggingface_hub.hf_hub_download(name, _FILE, revision=revision, cache_dir=cache)
