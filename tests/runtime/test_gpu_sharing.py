@@ -105,9 +105,30 @@ def test_a_script_with_more_ranks_than_cards_keeps_its_ranks_on_the_cpu():
 
 def test_cards_that_the_trainer_names_itself_stay_as_they_are_and_count_as_busy():
     trainer = a_trainer(1, env=[{"name": "CUDA_VISIBLE_DEVICES", "value": "0"}])
-    assert show_nodes(trainer, "01") == [{}]
+    assert "CUDA_VISIBLE_DEVICES" not in show_nodes(trainer, "01")[0]
     grant = choose_cards(build_request("south", trainer, 2), "south", "01", [])
     assert show_nodes(a_trainer(1), "01", grant)[0]["CUDA_VISIBLE_DEVICES"] == "1"
+
+
+@pytest.mark.parametrize(
+    ("asked", "cards", "required"), [(2, "0,1", "2"), (2, "1", "1"), (0, "0", None), (1, "", None)]
+)
+def test_a_trainer_that_asks_for_gpus_must_see_those_that_it_names(asked, cards, required):
+    trainer = a_trainer(asked, RECIPE, env=[{"name": "CUDA_VISIBLE_DEVICES", "value": cards}])
+    assert show_nodes(trainer, "01")[0].get("FEDTRAIN_GPUS") == required
+
+
+def test_naming_a_card_does_not_hide_that_the_machine_has_none():
+    trainer = a_trainer(1, env=[{"name": "CUDA_VISIBLE_DEVICES", "value": "0"}])
+    assert "on the CPU" in build_request("north", trainer, 0).warning
+    assert show_nodes(trainer, "") == [{}]
+
+
+def test_amd_cards_which_are_not_detected_stay_visible_as_the_warning_says():
+    trainer = a_trainer(0, RECIPE, resources={"limits": {"amd.com/gpu": 2}})
+    request = build_request("north", trainer, 0)
+    assert (request.trainer, show_nodes(trainer, "")) == (trainer, [{}])
+    assert "AMD" in request.warning
 
 
 def test_aggregators_and_key_holders_see_no_gpu():

@@ -16,7 +16,8 @@ from fedtrain import contract
 
 _NO_GPU = (
     "the training asks for GPUs, but no NVIDIA GPU was found on this machine, so it runs on the "
-    f"CPU; if there is one, check nvidia-smi and {VISIBLE_ENV}"
+    "CPU unless torch finds another kind, such as AMD's, which all tasks then share; check "
+    f"nvidia-smi, or list the cards in {VISIBLE_ENV}"
 )
 
 
@@ -35,7 +36,7 @@ class Request:
 
     Attributes:
         trainer: the trainer to run, which has fewer ranks if a recipe had to shrink.
-        is_required: whether the script must fail if it cannot use its GPUs.
+        required: how many GPUs each node must be able to use, or else the script fails.
         pinned: the cards that trainer.env names.
         warning: how the workload differs from what the training asks for.
         refusal: why it cannot run on this machine.
@@ -45,7 +46,7 @@ class Request:
     use: Use
     nodes: int = 1
     per_node: int = 0
-    is_required: bool = False
+    required: int = 0
     pinned: tuple[str, ...] = ()
     warning: str = ""
     refusal: str = ""
@@ -68,13 +69,14 @@ def build_request(name: str, trainer: TrainerFields | None, available: int) -> R
     """What the participant `name` needs to run `trainer` on a machine with `available` GPUs."""
     if trainer is None:
         return Request(trainer=None, use=Use.NONE if available else Use.UNMANAGED)
-    for variable in trainer.env or ():
-        if variable.name == VISIBLE_ENV and variable.value_from is None:
-            pinned = parse_visible(variable.value or "")
-            return Request(trainer=trainer, use=Use.UNMANAGED, pinned=pinned)
     asked, nodes, ranks = count_gpus(trainer), trainer.nodes or 1, processes_per_node(trainer)
     if not available:
         return Request(trainer=trainer, use=Use.UNMANAGED, warning=_NO_GPU if asked else "")
+    for variable in trainer.env or ():
+        if variable.name == VISIBLE_ENV and variable.value_from is None:
+            pinned = parse_visible(variable.value or "")
+            required = min(asked, len(pinned))
+            return Request(trainer=trainer, use=Use.UNMANAGED, pinned=pinned, required=required)
     if not trainer.command:  # a key holder's opener
         return Request(trainer=trainer, use=Use.NONE)
     if _is_recipe(trainer.command):
@@ -87,7 +89,7 @@ def build_request(name: str, trainer: TrainerFields | None, available: int) -> R
         return Request(trainer=trainer, use=Use.NONE, refusal=refusal)
     if asked:
         return Request(
-            trainer=trainer, use=Use.EXCLUSIVE, nodes=nodes, per_node=asked, is_required=True
+            trainer=trainer, use=Use.EXCLUSIVE, nodes=nodes, per_node=asked, required=asked
         )
     if nodes * ranks > available:
         # NCCL refuses two ranks on one card, and fewer ranks might change what a script computes.
@@ -120,7 +122,7 @@ def _fit_recipe(name: str, trainer: TrainerFields, available: int) -> Request:
         nodes=nodes,
         per_node=ranks,
         # Without a request, a torch that cannot use the cards still trains on the CPU.
-        is_required=count_gpus(trainer) > 0,
+        required=ranks if count_gpus(trainer) else 0,
         warning=warning,
     )
 
@@ -150,14 +152,12 @@ def build_environment(
     request: Request, grant: Grant, gpus: Sequence[str], node: int
 ) -> dict[str, str]:
     """The variables that show one node of a workload its GPUs."""
+    variables = {contract.GPUS_ENV: str(request.required)} if request.required else {}
     if request.use is Use.UNMANAGED:
-        return {}
+        return variables
     own = grant.cards[node * request.per_node : (node + 1) * request.per_node]
     others = [card for card in gpus if card not in own] if request.use is Use.SHARED else []
-    variables = {VISIBLE_ENV: ",".join([*own, *others])}
-    if request.is_required:
-        variables[contract.GPUS_ENV] = str(len(own))
-    return variables
+    return variables | {VISIBLE_ENV: ",".join([*own, *others])}
 
 
 def list_requests(spec: TrainingSpec, available: int) -> Iterator[Request]:
