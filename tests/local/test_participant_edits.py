@@ -1,0 +1,48 @@
+"""Tests which edits of the participants a running `fedtrain run --listen` accepts."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+
+from fedoperator.api import API_VERSION
+from fedoperator.local import validation
+from fedoperator.local.console import Console
+from fedoperator.local.participant_edits import ParticipantWatcher
+from fedoperator.runtime.local_commands import Machine
+from fedoperator.runtime.run_directory import RunDir
+
+
+def describe(names: str, pods: str) -> dict:
+    trainer = {"command": ["python", "train.py"], "resources": {"limits": {"nvidia.com/gpu": 1}}}
+    participants = [*({"name": name} for name in names), {"name": "z", "site": "far"}]
+    spec = {"rounds": 2, "quorum": {"deadline": "1h"}, "pods": pods, "trainer": trainer}
+    return {
+        "apiVersion": API_VERSION,
+        "kind": "FederatedTraining",
+        "metadata": {"name": "digits"},
+        "spec": spec | {"participants": participants},
+    }
+
+
+@pytest.mark.parametrize(
+    ("pods", "before", "after", "is_refused"),
+    [
+        ("Resident", "a", "ab", False),
+        ("Resident", "ab", "abc", True),
+        ("Resident", "abc", "abcd", False),  # they take turns already
+        ("PerRound", "ab", "abc", False),
+    ],
+)
+def test_a_resident_participant_that_would_wait_forever_for_a_gpu_is_refused(
+    tmp_path: Path, capsys, pods: str, before: str, after: str, is_refused: bool
+):
+    machine = Machine(folder=RunDir(tmp_path), scripts=tmp_path, claims={}, gpus=("0", "1"))
+    document, file = describe(before, pods), tmp_path / "edited.yaml"
+    training = validation.validate_training(document, None)
+    machine.folder.write_training(training)
+    file.write_text(yaml.safe_dump(describe(after, pods)))
+    updated = ParticipantWatcher(file, document, machine, Console()).update(training)
+    for one in (updated, machine.folder.read_training()):
+        assert "".join(one.spec.by_name) == (before if is_refused else after) + "z"
+    assert ("too few GPUs" in capsys.readouterr().err) == is_refused
