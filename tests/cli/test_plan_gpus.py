@@ -213,6 +213,16 @@ def test_a_size_that_no_gpu_has_is_refused(text: str) -> None:
         parse_memory(text)
 
 
+@pytest.mark.parametrize("text", ["16gb", "16Gb", "16g", "16 gib", "16384mib"])
+def test_a_unit_may_have_any_case(text: str) -> None:
+    assert parse_memory(text) == (None, 16 * GIB)
+
+
+def test_the_config_itself_may_be_given_as_the_model(plan: Planner) -> None:
+    expected = plan.list_groups()
+    assert plan.list_groups("--model", str(plan.folder / "config.json"), config=None) == expected
+
+
 def test_a_size_may_be_given_as_nvidia_smi_prints_it() -> None:
     assert parse_memory("north=23034MiB") == ("north", 23034 * 2**20)
 

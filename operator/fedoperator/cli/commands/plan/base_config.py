@@ -38,9 +38,11 @@ def read_config(
 
 
 def holds_only_config(spec: TrainingSpec, given: Path | None) -> bool:
-    """Whether --model is a folder with the config of a recipe's model, but without its weights."""
+    """Whether --model is the config of a recipe's model, or a folder with it but no weights."""
     if spec.recipe is None or given is None:
         return False
+    if given.name == _FILE and given.is_file():
+        return True
     return (given / _FILE).is_file() and not any(given.glob("*.safetensors*"))
 
 

@@ -46,8 +46,8 @@ def parse_memory(text: str) -> tuple[str | None, int]:
 
     A card that is sold with 24 GB has about 24 GiB, so both mean the same here.
     """
-    match = re.fullmatch(r"(?:([^=]+)=)?([0-9]{1,7}(?:\.[0-9]{1,3})?) ?([GM])(?:B|iB?)?", text)
-    size = round(float(match[2]) * (GIB if match[3] == "G" else 2**20)) if match else 0
+    match = re.fullmatch(r"(?i)(?:([^=]+)=)?([0-9]{1,7}(?:\.[0-9]{1,3})?) ?([GM])i?B?", text)
+    size = round(float(match[2]) * (GIB if match[3] in "Gg" else 2**20)) if match else 0
     if match is None or size < GIB:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not the memory of a GPU; use a value like 24GB or north=80GB"
