@@ -34,13 +34,28 @@ class FeatureExtractor:
         if torch.cuda.is_available():
             encoder.to(torch.device("cuda", int(os.environ.get("LOCAL_RANK", "0"))))
         self._grouping = Grouping()
+        self._tokens = _BATCH_TOKENS[encoder.device.type]
         self.size: int = self.extract([{"input_ids": [0]}]).shape[1]
 
     def extract(self, records: Sequence[Record]) -> NDArray[np.float32]:
         order = sorted(range(len(records)), key=lambda at: count_tokens(records[at]), reverse=True)
         batch = pad_records(_keep_tokens(records[at]) for at in order)
-        parts = split_batch(batch, size=None, tokens=_BATCH_TOKENS[self._encoder.device.type])
-        return np.concatenate([self._encode(part) for part in parts])[np.argsort(order)]
+        return self._encode_in_parts(batch)[np.argsort(order)]
+
+    def _encode_in_parts(self, batch: Batch) -> NDArray[np.float32]:
+        """Encode `batch`, in smaller parts from now on if the GPU is too small for one."""
+        features = []
+        for part in split_batch(batch, size=None, tokens=self._tokens):
+            try:
+                features.append(self._encode(part))
+                continue
+            except torch.OutOfMemoryError:
+                if len(part["input_ids"]) == 1:
+                    raise
+            # Only here has the error let go of the failed pass's tensors.
+            self._tokens = min(self._tokens, part["input_ids"].numel() // 2)
+            features.append(self._encode_in_parts(part))
+        return np.concatenate(features)
 
     def extract_apart(self, records: Sequence[Record]) -> NDArray[np.float32]:
         """Features that depend on no other record, and are NaN for a record whose pass fails.
