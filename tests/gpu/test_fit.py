@@ -1,5 +1,6 @@
 """The recipes' defaults fit a small card, and give the update that a large one gives."""
 
+import contextlib
 import gc
 import inspect
 import json
@@ -11,11 +12,13 @@ import numpy as np
 import pytest
 import torch
 import transformers
+from accelerate.state import AcceleratorState
 
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
 from fedtrain.privacy import budget
+from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.token_classification.recipe import TokenClassification
@@ -212,6 +215,62 @@ def test_with_a_budget_the_defaults_fit_a_small_card_and_give_the_same_gradients
         site.run(small, words=words)
     (expected, *_), (found, *_) = steps
     assert found.dist(expected) < 1e-4 * expected.norm()
+
+
+def test_a_private_step_in_pieces_gives_the_clipped_sum_of_the_cpu(site):
+    site.patch.setattr(budget, "draw_noise", lambda _: 200.0)
+    site.patch.setattr(pieces, "_LOGITS_PER_PIECE", 8 * SIZES["vocab_size"])
+    begin(site, lengths=(40, 20, 9), intermediate_size=32)
+    words, options = ("--one-record-per-patient",), {"steps": 2, "batchSize": 8, "maxLength": 64}
+    on_gpu, on_cpu = (
+        replace(site.task(1, attempt, **options), budget=BUDGET, unit="Samples")
+        for attempt in (1, 2)
+    )
+    passes, score = set(), SFT._score
+
+    def note_pass(recipe, *given):
+        is_checkpointing = any(
+            vars(layer).get(f"{name}_checkpointing")
+            for layer in recipe.model.modules()
+            for name in ("activation", "gradient")  # Transformers has renamed it
+        )
+        passes.add((recipe.model.device.type, bool(recipe._pieces), is_checkpointing))
+        return score(recipe, *given)
+
+    site.patch.setattr(SFT, "_score", note_pass)
+    with watch_steps(site.patch) as steps:
+        site.run(on_gpu, words=words)
+        with hide_gpus(site.patch):
+            site.run(on_cpu, words=words)
+    assert passes == {("cuda", True, True), ("cpu", False, False)}
+    assert len(steps) == 4
+    for (found, _), (expected, _) in zip(steps[:2], steps[2:], strict=True):
+        assert found.cpu().dist(expected) < 1e-3 * expected.norm()
+
+
+@contextlib.contextmanager
+def hide_gpus(patch):
+    """Accelerate remembers its device for the whole process, so it is reset on both sides."""
+    AcceleratorState._reset_state(reset_partial_state=True)
+    try:
+        with patch.context() as inner:
+            inner.setattr(torch.cuda, "is_available", lambda: False)
+            yield
+    finally:
+        AcceleratorState._reset_state(reset_partial_state=True)
+
+
+def test_the_search_begins_with_a_pass_that_leaves_room_for_cudas_libraries(site):
+    begin(site, lengths=(20, 9), intermediate_size=32)
+    shapes, make_up = [], MicroBatches.make_up
+
+    def note_shape(batches, shape, **named):
+        shapes.append(shape)
+        return make_up(batches, shape, **named)
+
+    site.patch.setattr(MicroBatches, "make_up", note_shape)
+    site.run(site.task(steps=1, maxLength=32))
+    assert shapes == [(4, 32), (128, 32)]
 
 
 def test_a_model_without_checkpointing_trains_unless_it_is_required(site, capfd):

@@ -55,8 +55,13 @@ class MemoryProbe:
     def find_largest(self, shapes: Sequence[Shape]) -> Shape | None:
         """The largest of `list_shapes` that fits with room to spare, if any does."""
         if not self.is_sharded:
-            fitting = (one for one in reversed(shapes) if self._is_ample(self._measure(one)))
-            return next(fitting, None)
+            # CUDA loads kernels and creates cuBLAS's handles on first use, outside torch's
+            # allocator. If a large first pass had filled the card, that would be a fatal error.
+            smallest, *others = shapes
+            if not self._is_ample(self._measure(smallest)):
+                return None
+            fitting = (one for one in reversed(others) if self._is_ample(self._measure(one)))
+            return next(fitting, smallest)
         # A rank that runs out of memory would leave the others waiting for its shards, so each pass
         # is tried only if the smaller ones predict that it fits.
         found = None
