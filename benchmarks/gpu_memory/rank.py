@@ -28,7 +28,7 @@ from fedtrain.recipes.training import script, settings
 
 
 def write_records(row: Row, path: Path) -> None:
-    """Every other record is a token shorter, so that batches need padding and a mask."""
+    """Every other record is a token shorter, so that batches need padding."""
     with path.open("w") as file:
         for number in range(row.records * row.gpus):
             words = [f"w{5 + (number + at) % 27}" for at in range(row.tokens - 1 - number % 2)]

@@ -58,6 +58,22 @@ def test_the_formula_has_the_constants_of_the_recipes() -> None:
     assert features._BATCH_TOKENS["cuda"] == gpu_memory._FEATURE_TOKENS
 
 
+@pytest.mark.parametrize(
+    ("changes", "window"),
+    [
+        ({}, 0),
+        ({"model_type": "mistral"}, 4096),
+        ({"model_type": "mistral", "sliding_window": None}, 0),
+        ({"model_type": "qwen2", "sliding_window": 512, "use_sliding_window": False}, 0),
+        ({"model_type": "gemma2", "sliding_window": 512}, 512),
+    ],
+)
+def test_a_sliding_window_is_read_because_it_needs_a_mask(
+    changes: dict[str, Any], window: int
+) -> None:
+    assert read_shape({**LLAMA_8B, **changes}).window == window
+
+
 def test_llama_8b_has_its_published_number_of_parameters() -> None:
     assert read_shape(LLAMA_8B).count_parameters(with_head=True) == pytest.approx(8.03e9, rel=1e-3)
 

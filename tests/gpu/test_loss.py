@@ -108,6 +108,24 @@ def test_any_other_change_of_the_logits_keeps_them_whole(tmp_path: Path, change:
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == 10
 
 
+@pytest.mark.parametrize("is_causal", [True, False])
+def test_attention_gets_a_mask_only_if_a_token_could_see_the_padding(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_causal: bool
+) -> None:
+    recipe = a_recipe(tmp_path, a_model(**({} if is_causal else {"is_causal": False})))
+    batch = {name: rows.cuda() for name, rows in pad_records(RECORDS).items()}
+    compare_with_whole_logits(recipe, batch)
+    attend, masks = functional.scaled_dot_product_attention, []
+
+    def note_mask(*given: Any, **named: Any) -> torch.Tensor:
+        masks.append(named["attn_mask"] is not None)
+        return attend(*given, **named)
+
+    monkeypatch.setattr(functional, "scaled_dot_product_attention", note_mask)
+    recipe.compute_losses(recipe.model, batch)
+    assert masks == [not is_causal]
+
+
 def test_the_cpu_computes_all_logits_at_once(tmp_path: Path) -> None:
     recipe = a_recipe(tmp_path, a_model(), device="cpu")
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == 10

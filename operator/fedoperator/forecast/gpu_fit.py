@@ -42,6 +42,7 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
         rank=rank,
         targets=tuple(recipe.target_modules or ()),
         quantized=recipe.quantization is not None,
+        packing=bool(recipe.packing),
         fsdp=recipe.fsdp,
         keeps_activations=bool(recipe.keep_activations),
         frozen=bool(recipe.freeze_base),

@@ -40,6 +40,7 @@ class Setup:
     rank: int | None
     targets: tuple[str, ...]
     quantized: bool
+    packing: bool
     fsdp: bool
     keeps_activations: bool
     frozen: bool
@@ -91,6 +92,8 @@ class _Step:
         multiple = _WIDTH_MULTIPLE * math.ceil(setup.max_length / _WIDTH_MULTIPLE)
         self.width = min(multiple, model.context)
         self.tokens = setup.rows * self.width
+        # SFT leaves padding unmasked, because no token sees what follows it.
+        self.has_mask = not setup.has_head or setup.packing or 0 < model.window <= self.width
 
     def _count_adapter(self) -> int:
         hidden, experts = self.model.hidden, self.model.experts
@@ -123,7 +126,7 @@ class _Step:
         saved = self.tokens * self._count_saved() + self.adapts_experts * 2 * model.block_experts
         each = saved if setup.keeps_activations else self.tokens * self.state * model.hidden
         casts = self._count_casts()
-        activations = model.layers * each + self.tokens * self.width  # and the mask
+        activations = model.layers * each + self.has_mask * self.tokens * self.width
         kept = activations + (casts if setup.keeps_activations else 0)
         again = 0 if setup.keeps_activations else saved + casts / model.layers
         block = again + self.tokens * self._count_flowing() + self._count_block_weights()
@@ -152,7 +155,8 @@ class _Step:
         # A norm saves its input in float32, and RMSNorm its result too if its weight is trained.
         norms = normed * (4 + self.state * (self.is_full and family.is_gated))
         # With a mask, keys and values are repeated for all heads, and each block has its own mask.
-        attention = 2 * (4 * model.queries + self.width)
+        repeated = 2 * model.queries + self.width
+        attention = 2 * (2 * model.queries + (repeated if self.has_mask else 2 * model.keys))
         # A gate saves its input, its result and the other factor. GPT-2 spells out its GELU, which
         # saves three tensors in float32 and one in bfloat16.
         activation = 6 if family.is_gated else 14 if family.layout == "gpt2" else 2

@@ -62,13 +62,14 @@ class Family:
 
 
 _TIED = {"tie_word_embeddings": True}
+_WINDOW = {"sliding_window": 4096}
 _GEMMA = {**_TIED, "head_dim": 256, "num_key_value_heads": 4}
 _GEMMA3 = {"vocab_size": 262208, "num_attention_heads": 8, "max_position_embeddings": 131072}
 _ROUTED = {"num_experts": "num_local_experts"}
 FAMILIES: Mapping[str, Family] = {
     "llama": Family(),
     "granite": Family(),
-    "mistral": Family(defaults={"num_key_value_heads": 8}),
+    "mistral": Family(defaults={**_WINDOW, "num_key_value_heads": 8}),
     "mixtral": Family(defaults={"num_key_value_heads": 8}, names=_ROUTED),
     "smollm3": Family(defaults={**_TIED, "num_key_value_heads": 4}),
     "olmo2": Family(norms_heads=True),
@@ -78,8 +79,8 @@ FAMILIES: Mapping[str, Family] = {
     "qwen3": Family(norms_heads=True, defaults={"num_key_value_heads": 32, "head_dim": 128}),
     "qwen3_moe": Family(norms_heads=True, defaults={"num_key_value_heads": 4}, names=_ROUTED),
     "gemma": Family(defaults={**_GEMMA, "num_key_value_heads": 16}),
-    "gemma2": Family(norms=4, defaults=_GEMMA),
-    "gemma3_text": Family(norms=4, norms_heads=True, defaults=_GEMMA | _GEMMA3),
+    "gemma2": Family(norms=4, defaults=_GEMMA | _WINDOW),
+    "gemma3_text": Family(norms=4, norms_heads=True, defaults=_GEMMA | _GEMMA3 | _WINDOW),
     "phi3": Family(layout="phi3"),
     "gpt2": Family(
         layout="gpt2",
@@ -123,6 +124,7 @@ class ModelShape:
         inner: the width of the MLP that every token passes, which is 0 if there are only experts.
         others: the parameters of position embeddings and a pooler.
         tower: the parameters of a vision tower, which is loaded although no text passes it.
+        window: the width of sliding-window attention, or 0 if no block has it.
     """
 
     family: Family
@@ -138,6 +140,7 @@ class ModelShape:
     is_tied: bool
     others: int
     tower: int
+    window: int
 
     @property
     def embedding(self) -> int:
@@ -194,6 +197,7 @@ def read_shape(config: Mapping[str, Any]) -> ModelShape:
         is_tied=bool(fields.get("tie_word_embeddings")),
         others=0 if family.is_gated else hidden * (context + hidden * family.is_encoder),
         tower=tower,
+        window=_read_window(fields),
     )
 
 
@@ -205,6 +209,11 @@ def _check_usual(fields: Mapping[str, Any]) -> None:
             raise UnknownModelError(f"config.json sets {name}")
     if fields.get("add_cross_attention"):
         raise UnknownModelError("config.json sets add_cross_attention")
+
+
+def _read_window(fields: Mapping[str, Any]) -> int:
+    is_used = fields.get("sliding_window") and fields.get("use_sliding_window", True)
+    return _read_size(fields, "sliding_window") if is_used else 0
 
 
 def _read_mlp(kind: str, fields: Mapping[str, Any], hidden: int) -> tuple[int, Experts]:

@@ -56,6 +56,31 @@ def shift_labels(labels: torch.Tensor) -> torch.Tensor:
     return functional.pad(labels[:, 1:], (0, 1), value=IGNORED)
 
 
+def unmask_padding(batch: Batch) -> Batch:
+    """The batch with a mask that hides nothing, which lets Transformers use flash attention."""
+    if "attention_mask" not in batch:
+        return batch
+    return batch | {"attention_mask": torch.ones_like(batch["attention_mask"])}
+
+
+def needs_mask(model: Any) -> bool:
+    """Whether padding on the right must be masked, because earlier tokens could see it.
+
+    A config can make a language model look ahead, so this tries two rows that end differently.
+    """
+    if model.config.get_text_config()._attn_implementation != "sdpa":  # the others gain nothing
+        return True
+    was_training, logits = model.training, []
+    model.eval()
+    with torch.no_grad():
+        for padding in (0, 4):
+            ids = torch.tensor([[5, 3, 1, padding, padding]], device=model.device)
+            output = model(input_ids=ids, attention_mask=torch.ones_like(ids), use_cache=False)
+            logits.append(output.logits[0, :3].float())
+    model.train(was_training)
+    return bool(logits[0].dist(logits[1]) != 0)
+
+
 def find_head(model: Any) -> Any:
     """The model's output layer, or None if dropping positions before it changes the logits.
 

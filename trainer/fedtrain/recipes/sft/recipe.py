@@ -12,7 +12,14 @@ from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_N
 
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.sft.logits import compute_logits, find_head, score_logits, shift_labels
+from fedtrain.recipes.sft.logits import (
+    compute_logits,
+    find_head,
+    needs_mask,
+    score_logits,
+    shift_labels,
+    unmask_padding,
+)
 from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.tokens import check_tokenizer
@@ -33,6 +40,7 @@ class SFT(Recipe):
     name = "SFT"
     _head: Any = None
     _pieces: Pieces | None = None
+    _needs_mask = True
     _stops: Sequence[int] = ()
 
     def load_model(
@@ -63,6 +71,8 @@ class SFT(Recipe):
         # Pieces save memory and cost time, and a CPU is short of time.
         if self._head is not None and self.model.device.type != "cpu":
             self._pieces = plan_pieces(self.model, self._head)
+        # A private pass on the CPU relies on the mask, see `BatchInvariance`.
+        self._needs_mask = self.model.device.type == "cpu" or needs_mask(self.model)
 
     def create_encoder(self, options: DataOptions) -> ExampleEncoder:
         return ExampleEncoder(self.tokenizer, options, self.args.system_prompt, self._stops)
@@ -74,6 +84,7 @@ class SFT(Recipe):
         return _sum_by_row(self._score(model, batch)[0], batch)
 
     def _score(self, model: Any, batch: Batch) -> tuple[torch.Tensor, torch.Tensor]:
+        batch = batch if self._needs_mask else unmask_padding(batch)
         if self._pieces is not None:
             return self._pieces.score(model, batch)
         return score_logits(*compute_logits(model, batch, self._head))
