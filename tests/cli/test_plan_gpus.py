@@ -107,6 +107,14 @@ def test_a_remedy_has_no_change_to_spare_and_makes_the_recipe_fit(plan: Planner)
     assert (changed["verdict"], changed["remedies"]) == ("fits", [])
 
 
+def test_a_close_fit_is_offered_if_any_other_needs_more_gpus(plan: Planner) -> None:
+    short = {"maxLength": 256}
+    tensors = plan.count(recipe=short | {"quantization": "NF4"}, **LORA)
+    remedies = plan.judge(f"{tensors + 1.1:.2f}GiB", recipe=short, **LORA)["remedies"]
+    assert remedies[0] == ["set recipe.quantization: NF4 (close)"]
+    assert "close" not in str(plan.judge("12GB", recipe=short, **LORA)["remedies"])
+
+
 def test_changes_that_keep_the_result_come_first(plan: Planner) -> None:
     card = plan.judge("24GB", recipe={"microBatchSize": 2, "keepActivations": True}, **LORA)
     assert card["remedies"][0] == ["remove recipe.keepActivations"]

@@ -68,17 +68,35 @@ def find_remedies(model: ModelShape, setup: Setup, card: int) -> list[tuple[str,
     """The sets of changes after which the recipe fits, none of which has a change to spare.
 
     The smallest sets come first, and among them those that leave the training's result as it is.
+    If all of them need more GPUs, one that makes it a close fit on the present ones precedes them.
     """
+    found = _find_changes(model, setup, card, "fits")
+    remedies = [tuple(change.text for change in changes) for changes in found]
+    if all(map(_adds_gpus, found)) and judge_fit(model, setup, card) == "too large":
+        for changes in _find_changes(model, setup, card, "close"):
+            if not _adds_gpus(changes):
+                *others, last = (change.text for change in changes)
+                return [(*others, f"{last} (close)"), *remedies]
+    return remedies
+
+
+def _adds_gpus(changes: tuple[Change, ...]) -> bool:
+    return any("gpus" in change.fields for change in changes)
+
+
+def _find_changes(
+    model: ModelShape, setup: Setup, card: int, verdict: Verdict
+) -> list[tuple[Change, ...]]:
     kinds = [options for options in _list_changes(model, setup) if options]
-    found: dict[frozenset[int], tuple[str, ...]] = {}
+    found: dict[frozenset[int], tuple[Change, ...]] = {}
     for count in range(1, len(kinds) + 1):
         for chosen in map(frozenset, itertools.combinations(range(len(kinds)), count)):
             if any(smaller < chosen for smaller in found):
                 continue
             for changes in itertools.product(*(kinds[at] for at in sorted(chosen))):
                 changed = replace(setup, **{k: v for one in changes for k, v in one.fields.items()})
-                if _is_allowed(changed) and judge_fit(model, changed, card) == "fits":
-                    found[chosen] = tuple(change.text for change in changes)
+                if _is_allowed(changed) and judge_fit(model, changed, card) == verdict:
+                    found[chosen] = changes
                     break
     return list(found.values())
 
