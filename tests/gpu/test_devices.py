@@ -93,7 +93,7 @@ def test_the_log_names_the_device_and_warns_of_idle_gpus(
 ) -> None:
     monkeypatch.setenv(GPUS_ENV, "1")
     log = log_round(federation, nn.Linear(2, 2).to(device, torch.bfloat16), capsys)
-    assert "12 B of bfloat16" in log.splitlines()[0]
+    assert "bfloat16 weights" in log.splitlines()[0]
     assert (torch.cuda.get_device_name(0) in log) == (device == "cuda")
     assert ("but the model is on the CPU" in log) == (device == "cpu")
 

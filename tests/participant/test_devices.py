@@ -93,7 +93,7 @@ def test_a_script_without_torch_runs_and_does_not_get_it_imported(
     ended = exchange.run(numpy_script, exchange.init(), env={GPUS_ENV: MORE_THAN_ANY_MACHINE_HAS})
     assert ended.code == 0
     (line,) = ended.log.splitlines()
-    assert line.startswith("fedtrain: the model has 12 B of float32 and 8 B of int64, on the CPU (")
+    assert line.startswith("fedtrain: the model has float32 and int64 weights, on the CPU (")
 
 
 def test_the_launcher_learns_of_a_budget_that_only_a_later_task_has(

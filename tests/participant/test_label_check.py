@@ -141,6 +141,7 @@ def test_with_a_budget_only_the_participant_learns_how_its_labels_differ(federat
 
 def test_with_a_budget_an_evaluation_is_acknowledged_whatever_the_labels(federation, capsys):
     begin(federation, INTENTS, arrays=False)
+    capsys.readouterr()  # the log of the initial model
     seen = set()
     for number, labels in enumerate((INTENTS, *FROM_DATA)):
         receipt = work(

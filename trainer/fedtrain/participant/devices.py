@@ -120,20 +120,19 @@ def log_devices(dtype: str) -> None:
 def log_model(model: Any, *, computes: bool) -> None:
     """Log the model's dtypes and device once for each node, and warn if it leaves GPUs idle.
 
+    The model's size is left out, because it may follow from the data, as the number of labels does.
+
     computes: whether the task trains or evaluates the model.
     """
     if not _is_first_on_node():
         return
     is_torch = not isinstance(model, Mapping)
     tensors = list(model.parameters() if is_torch else model.values())
-    sizes: collections.Counter[str] = collections.Counter()
-    for tensor in tensors:
-        sizes[str(tensor.dtype).removeprefix("torch.")] += _count_bytes(tensor)
-    weights = " and ".join(f"{_format_size(size)} of {name}" for name, size in sizes.most_common())
+    dtypes = sorted({str(tensor.dtype).removeprefix("torch.") for tensor in tensors})
     kinds = {_find_device_type(tensor) for tensor in tensors} if is_torch else set()
     others = sorted(kinds - {"cpu", "cuda"})
     place = ", ".join(others) or _describe_devices(use_gpus="cuda" in kinds)
-    log(f"the model has {weights or 'no parameters'}, on {place}")
+    log(f"the model has {' and '.join(dtypes) or 'no'} weights, on {place}")
     # A mapping of arrays is always on the CPU, wherever JAX or another framework computes.
     if computes and kinds == {"cpu"} and (given := _count_given()):
         log(
@@ -188,11 +187,6 @@ def _find_device_type(parameter: Any) -> str:
     """Where the parameter is used; FSDP may offload its shards to the CPU in between."""
     mesh = getattr(parameter, "device_mesh", None)
     return str(parameter.device.type if mesh is None else mesh.device_type)
-
-
-def _count_bytes(tensor: Any) -> int:
-    count = tensor.numel() if hasattr(tensor, "numel") else tensor.size
-    return int(count * tensor.dtype.itemsize)
 
 
 def _read_host_memory() -> int:
