@@ -23,7 +23,9 @@ from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.recipes.training import trainer as trainer_module
+from fedtrain.recipes.training.memory import MemoryProbe
 from fedtrain.recipes.training.micro_batches import MicroBatches
+from fedtrain.recipes.training.private import PrivateRecipeTrainer
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from fedtrain.recipes.training.trainer import RecipeTrainer
 from tests.support.privacy.hospital import BUDGET
@@ -330,3 +332,26 @@ def test_ranks_agree_on_what_the_smaller_card_fits(site, fsdp):
     assert ended.code == 0, ended.log
     assert 256 <= int(re.search(r"up to (\d+) tokens", ended.log)[1]) < 2048
     assert distance(site.update(two), site.update(one)) < 1e-3
+
+
+@pytest.mark.parametrize(
+    ("kind", "extra", "advised"),
+    [
+        (SFT, {}, {"fsdp", "quantization"}),
+        (SFT, {"budget": BUDGET}, {"quantization"}),
+        (TextClassification, {}, {"fsdp"}),
+    ],
+)
+def test_the_advice_for_a_full_card_names_only_settings_that_are_allowed(
+    site, kind, extra, advised
+):
+    begin(site, kind)
+    site.patch.setattr(MemoryProbe, "_count_free", lambda _: 0)
+    site.patch.setattr(PrivateRecipeTrainer, "_differentiate", run_out_of_memory)
+    with pytest.raises(ContractError) as raised:
+        site.run(replace(site.task(**OPTIONS), **extra))
+    assert set(re.findall("fsdp|freezeBase|quantization", str(raised.value))) == advised
+
+
+def run_out_of_memory(*_):
+    raise torch.OutOfMemoryError

@@ -10,8 +10,10 @@ from typing import Any
 import torch
 from torch.distributed.tensor import DTensor
 
+from fedtrain.contract import RECIPES
 from fedtrain.errors import ContractError
 from fedtrain.recipes.training.recipe import Recipe
+from fedtrain.supervisor.task_reader import read_task, runs_local_only
 
 Shape = tuple[int, int]
 """The rows of a pass, and their width in tokens."""
@@ -157,17 +159,24 @@ def count_trained_bytes(model: Any) -> int:
 def out_of_memory_error(recipe: Recipe, shape: Shape, device: torch.device) -> ContractError:
     """The error for a made-up pass that does not fit, with the remedies that are left."""
     (rows, width), args, is_gpu = shape, recipe.args, device.type == "cuda"
+    task, settings = read_task(), RECIPES[recipe.name].settings
+    is_private = runs_local_only() or (task is not None and task.budget is not None)
+    is_frozen = "freezeBase" in settings and args.freeze_base
+    is_shrunk = is_frozen or recipe.tuning.fsdp or recipe.tuning.quantization is not None
     remedies = {
         "lower or remove recipe.microBatchSize": rows > 1 and args.micro_batch_size,
         "remove recipe.keepActivations": is_gpu and args.keep_activations,
         "lower recipe.maxLength": True,
-        "set recipe.gradientCheckpointing": not is_gpu,
-        "add spec.adapters": not args.lora,
+        "set recipe.gradientCheckpointing": not is_gpu and not is_frozen,
+        "add spec.adapters": not args.lora and not is_frozen,
+        "set recipe.freezeBase": "freezeBase" in settings and not args.lora and not is_shrunk,
+        "set recipe.quantization": "quantization" in settings and args.lora and not is_shrunk,
+        "set recipe.fsdp on several GPUs": is_gpu and not is_private and not is_shrunk,
     }
     advice = ", ".join(remedy for remedy, applies in remedies.items() if applies)
     records = "a made-up record" if rows == 1 else f"a micro-batch of {rows} made-up records"
     return ContractError(
         "OutOfMemory",
         f"{records} of {width} tokens does not fit into {'GPU ' if is_gpu else ''}memory; "
-        f"{advice}, or see whether recipe.quantization or recipe.fsdp can shrink the model",
+        f"{advice}, or use a smaller model or more memory",
     )

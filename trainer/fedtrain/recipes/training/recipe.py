@@ -46,7 +46,7 @@ class Recipe(ABC):
         rank: int | None,
         bf16: bool,
     ) -> None:
-        self.args = args
+        self.args, self.tuning = args, tuning
         self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
         configure_checkpointing(
             self.model,
