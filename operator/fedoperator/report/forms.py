@@ -19,12 +19,14 @@ class Live:
         links: The title and URL of each page for the navigation.
         problems: Why a trial has ended without a report, by the name of its consent.
         suspended: Whether a training is asked to be suspended, where its spec does not tell.
+        is_opening: Whether a reader waits for the page, which then refreshes itself.
     """
 
     root: str
     links: Sequence[tuple[str, str]] = ()
     problems: Mapping[str, str] = field(default_factory=dict)
     suspended: Mapping[str, bool] = field(default_factory=dict)
+    is_opening: bool = False
 
     @property
     def log_url(self) -> str:

@@ -1,6 +1,7 @@
 """Writes a training's report: first the answers, then sites and plots, and last the details."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
@@ -22,6 +23,8 @@ from fedoperator.report.sites_table import SiteView
 
 _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 _FEW_PARTICIPANTS = 12
+_FEW_ROUNDS = 100
+"""With more rounds, the folded tables would noticeably delay the live page's first frame."""
 
 
 def render(
@@ -41,6 +44,8 @@ def render(
         sites_error: Why `sites` is empty although the training has sites.
     """
     figures = page_data.collect(training, records)
+    if live and live.is_opening and len(records) > _FEW_ROUNDS:
+        figures = replace(figures, defers_numbers=True)
     steps = next_steps.decide(training, figures.records, sites, is_active=is_active)
     buttons = Raw(forms.render_suspend(live, training)) if live and is_active else None
     badge = state.render_badge(training, is_active=is_active)

@@ -39,6 +39,8 @@ class ReportData:
     dropouts: tuple[Dropout, ...]
     max_participants: int
     """Maximum number of participants that the page shows one by one for a round."""
+    defers_numbers: bool = False
+    """Whether the folded tables below the plots are left to the live page's first refresh."""
 
     @property
     def trained(self) -> tuple[FederatedRound, ...]:

@@ -1,6 +1,6 @@
 """Writes the places of the report's plots, each with a table of its values. Scripts draw them."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.report import curves, markup, sections
@@ -59,16 +59,21 @@ def render_updates(figures: ReportData) -> Raw:
 
 
 def render_timing(figures: ReportData) -> Raw:
-    table = markup.collapsible("Show the numbers", sections.render_timing(figures), key="time-data")
+    table = _fold_numbers("time-data", figures, lambda: sections.render_timing(figures))
     return markup.join([_TIMING, table])
 
 
+def _fold_numbers(key: str, figures: ReportData, render_table: Callable[[], Raw]) -> Raw:
+    inside = markup.note("Loading…") if figures.defers_numbers else render_table()
+    return markup.collapsible("Show the numbers", inside, key=key)
+
+
 def _render_plots(shown: Sequence[Curve], figures: ReportData) -> Raw:
-    plots = [_render_plot(one, figures.trained) for one in shown]
+    plots = [_render_plot(one, figures) for one in shown]
     return element("div", *plots, class_="plots") if plots else Raw()
 
 
-def _render_plot(one: Curve, records: Sequence[FederatedRound]) -> Raw:
+def _render_plot(one: Curve, figures: ReportData) -> Raw:
     drawn = f"the {len(one.by_participant)} participants with the lowest and highest final values"
     more = f"Showing {drawn}; {one.omitted} more are within the band." if one.omitted else ""
     return element(
@@ -76,7 +81,7 @@ def _render_plot(one: Curve, records: Sequence[FederatedRound]) -> Raw:
         element("figcaption", element("h3", one.title), element("p", one.subtitle)),
         element("div", class_="plot", data_keep=True),
         markup.note(more),
-        markup.collapsible("Show the numbers", _curve_table(one, records), key=f"data-{one.key}"),
+        _fold_numbers(f"data-{one.key}", figures, lambda: _curve_table(one, figures.trained)),
         class_="curve",
         id=f"plot-{one.key}",
         data_curve=one.key,

@@ -36,3 +36,23 @@ def test_plots_appear_and_grow_without_a_reload(tmp_path: Path, reader: Reader) 
         expect(page.locator("#table-round caption")).to_have_text("Contributions to round 1")
         expect(page.locator("#plot-model-f1 .plot svg")).to_be_focused()
     assert reader.complaints == []
+
+
+def test_a_long_training_opens_without_its_folded_tables_and_then_gets_them(
+    tmp_path: Path, reader: Reader
+) -> None:
+    folder, training = RunDir(tmp_path), a_training()
+    folder.rounds.mkdir()
+    folder.write_training(training)
+    for number in range(1, 102):
+        folder.write_round(a_round(number, accepted("north"), metrics={"f1": number}), training)
+
+    with serving(f"--out={tmp_path}") as ui, reader.reading(ui.link) as page:
+        first = page.reload().text()
+        assert 'id="plot-model-f1"' in first
+        assert 'id="table-model-f1"' not in first
+        page.locator("#data-model-f1 > summary").press("Enter")
+        expect(page.locator("#table-model-f1 tbody tr:visible")).to_have_count(101, timeout=60_000)
+        expect(page.locator("#table-time tbody tr")).to_have_count(101)
+        expect(page.get_by_text("Loading…")).to_have_count(0)
+    assert reader.complaints == []

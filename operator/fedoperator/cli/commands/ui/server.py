@@ -88,7 +88,7 @@ class Server:
         except (UsageError, OSError) as error:
             message, status = escape.lines(str(error)), HTTPStatus.UNPROCESSABLE_ENTITY
             headers = {"Fedtrain-Field": error.field} if isinstance(error, FieldError) else {}
-        if "text/html" not in request.headers.get(hdrs.ACCEPT, ""):  # live.js shows the text
+        if not _is_navigation(request):  # live.js shows the text
             return web.Response(status=status, text=message, headers=headers)
         text = shell.render_message("This page cannot be shown", message)
         return web.Response(status=status, text=text, content_type="text/html")
@@ -114,8 +114,9 @@ class Server:
         def build() -> tuple[bytes, str]:
             pages = self._target.list_pages()
             links = [(title, self._root + path) for title, path in pages if path != here]
+            live = Live(root=self._root, links=links, is_opening=_is_navigation(request))
             # JSON text can contain lone surrogates, which UTF-8 cannot encode.
-            body = render(Live(root=self._root, links=links)).encode("utf-8", "replace")
+            body = render(live).encode("utf-8", "replace")
             return body, f'"{hashlib.sha256(body).hexdigest()}"'
 
         body, version = await _call(self._reading, build)
@@ -185,6 +186,11 @@ class _TokenFilter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         return super().format(record).replace(self._token, "TOKEN")
+
+
+def _is_navigation(request: web.Request) -> bool:
+    """Whether the browser will show the answer as a new page, and live.js has not asked for it."""
+    return "text/html" in request.headers.get(hdrs.ACCEPT, "")
 
 
 async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
