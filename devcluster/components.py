@@ -6,9 +6,14 @@ import hashlib
 import pathlib
 import socket
 
-from devcluster import api, binaries, report, settings
+from devcluster import api, binaries, report, settings, version
 
 NODE = settings.NODE_ADDRESS
+_MUTATING_POLICIES = (
+    "--feature-gates=MutatingAdmissionPolicy=true",
+    "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
+)
+"""A test injects sidecars with such a policy, which is off by default while its API is in beta."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +52,7 @@ def all_components(current: settings.Settings) -> tuple[tuple[Component, ...], .
     state, config = current.state, current.config
     return (
         (_etcd(state), _registry(config), _containerd(current)),
-        (_api_server(current.pki),),
+        (_api_server(current),),
         (
             _controller_manager(current),
             _scheduler(config),
@@ -111,7 +116,8 @@ def api_server_flags(pki: pathlib.Path) -> tuple[str, ...]:
     )
 
 
-def _api_server(pki: pathlib.Path) -> Component:
+def _api_server(current: settings.Settings) -> Component:
+    pki, is_beta = current.pki, version.read_minor(current.state) in ((1, 34), (1, 35))
     command = _program(
         "kube-apiserver",
         *api_server_flags(pki),
@@ -136,6 +142,7 @@ def _api_server(pki: pathlib.Path) -> Component:
         f"--kubelet-client-key={pki}/admin.key",
         # `kubectl logs` needs the node's address, because no name server knows the node's name.
         "--kubelet-preferred-address-types=InternalIP",
+        *(_MUTATING_POLICIES if is_beta else ()),
     )
     files = (pki / "ca.crt", pki / "server.crt")
     ready = _probe(settings.API_PORT, "/readyz", tls=True)

@@ -13,7 +13,7 @@ import yaml
 
 from devcluster import prometheus, stack
 from generate import metrics as table
-from tests.support.e2e import NAMESPACE, publish_script, reaches, record_of
+from tests.support.e2e import NAMESPACE, PATIENCE, publish_script, reaches, record_of
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
@@ -50,7 +50,10 @@ def example(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def begun(installed: str, example: str) -> None:
-    """Start the training of the digits example on the cluster."""
+    """Start the training of the digits example on the cluster, in place of the other example's."""
+    for name in ("federatedtraining/digits", "persistentvolumeclaim/digits-exchange"):
+        options = ("--ignore-not-found", "--cascade=foreground", f"--namespace={NAMESPACE}")
+        stack.kubectl("delete", name, *options, seconds=PATIENCE)
     if example == "01-digits":
         stack.apply(a_short(example, stack.load_images().digits, "PerRound"))
         return

@@ -19,6 +19,16 @@ INJECTED = [f"mesh-{number}" for number in range(5)]
 PARTICIPANTS = [f"site-{number:02d}" for number in range(20)]
 
 
+def find_policy_version() -> str:
+    """The newest API version that has MutatingAdmissionPolicy on this cluster."""
+    group = stack.read("/apis/admissionregistration.k8s.io")
+    for name in (one["groupVersion"] for one in group["versions"]):
+        kinds = {resource["kind"] for resource in stack.read(f"/apis/{name}")["resources"]}
+        if "MutatingAdmissionPolicy" in kinds:
+            return name
+    pytest.fail("the cluster does not serve MutatingAdmissionPolicy; use Kubernetes 1.34 or newer")
+
+
 def injection(image: str) -> list[dict[str, Any]]:
     """A policy that adds sidecars to the pods of the training `crowded`, and the policy's
     binding.
@@ -39,10 +49,11 @@ def injection(image: str) -> list[dict[str, Any]]:
         "resources": ["pods"],
         "operations": ["CREATE"],
     }
+    api_version = find_policy_version()
     of_training = {"matchLabels": {"fedtrain.dev/training": "crowded"}}
     return [
         {
-            "apiVersion": "admissionregistration.k8s.io/v1",
+            "apiVersion": api_version,
             "kind": "MutatingAdmissionPolicy",
             "metadata": {"name": "mesh"},
             "spec": {
@@ -57,7 +68,7 @@ def injection(image: str) -> list[dict[str, Any]]:
             },
         },
         {
-            "apiVersion": "admissionregistration.k8s.io/v1",
+            "apiVersion": api_version,
             "kind": "MutatingAdmissionPolicyBinding",
             "metadata": {"name": "mesh"},
             "spec": {"policyName": "mesh"},
