@@ -58,7 +58,7 @@ def write_training(folder, **fields):
         "rounds": 1,
         "pods": "Resident",
         "model": {"base": {"claimName": "base"}},
-        "recipe": recipe | {"data": {"files": ["train.*"], "testFiles": ["test.*"]}, "steps": 8},
+        "recipe": recipe | {"data": {"files": ["train.*"], "testFiles": ["test.*"]}, "steps": 40},
         "evaluation": {"by": "Participants"},
         "participants": [
             {"name": name, "data": {"claimName": name}} for name in ("north", "south")
@@ -84,7 +84,7 @@ def test_the_reported_scores_are_seqevals_for_the_export_on_all_test_files(tmp_p
         write_notes(tmp_path / name / "train.jsonl", make_notes(size, seed=size))
         write_notes(tmp_path / name / "test.jsonl", notes)
     write_training(tmp_path, **fields)
-    merge = ["--merge"] if "adapters" in fields else []
+    merge = ["--merge", "--base=base"] if "adapters" in fields else []
     metrics = run_and_export(tmp_path, "federation.yaml", ["base", *tests], *merge)
 
     notes = tests["north"] + tests["south"]
