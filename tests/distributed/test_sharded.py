@@ -1,5 +1,6 @@
 """A torch module gives an update with the same bytes under any wrapper and any sharding."""
 
+import copy
 import json
 import os
 import subprocess
@@ -17,6 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import nn
 from torch.distributed import fsdp
+from torch.distributed.tensor import Shard
 
 from fedtrain.contract import ROOT_ENV, SCRATCH_ENV, TASK_ENV
 from fedtrain.errors import ContractError
@@ -213,6 +215,31 @@ def test_a_sharded_module_on_the_meta_device_is_told_to_become_real() -> None:
     with pytest.raises(ContractError, match="'weight' is on the meta device; materialize it"):
         create_weights(model)
     create_weights(model.to_empty(device="cpu"))
+
+
+MOVES = {
+    "converted": lambda model: model.double(),
+    "assigned": lambda model: model.load_state_dict(copy.deepcopy(model.state_dict()), assign=True),
+}
+
+
+@pytest.mark.usefixtures("one_rank")
+@pytest.mark.parametrize("dimension", [0, 1])
+@pytest.mark.parametrize("move", MOVES)
+def test_a_shard_is_read_and_filled_after_it_moved_to_other_memory(move, dimension) -> None:
+    model = nn.Linear(3, 2, bias=False)
+    fsdp.fully_shard(model, shard_placement_fn=lambda _: Shard(dimension))
+    weights = create_weights(model)
+    MOVES[move](model)
+    with torch.no_grad():
+        x = torch.ones(1, 3, dtype=model.weight.dtype)
+        model.weight.fill_(2)
+        model(x)  # leaves the whole weight in place of the shard
+        assert [tile.tolist() for _, tile in weights.values("weight")] == [[2] * 6]
+        ones = [(0, np.ones(6, np.float32))]
+        assert [tile.tolist() for _, tile in weights.deltas("weight", iter(ones))] == [[1] * 6]
+        weights.fill("weight", iter(ones))
+        assert model(x).tolist() == [[3, 3]]
 
 
 @pytest.mark.gpu

@@ -9,7 +9,7 @@ publish the tensor. Each rank then writes an equal part of the gathered tensor.
 
 import itertools
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 import numpy as np
@@ -32,23 +32,22 @@ class TensorAccessor(Protocol):
 class PlainTensor:
     """A tensor that is not a DTensor, so every rank has all of it.
 
-    tensor: a function that returns the module's current tensor. publishes: whether this rank
-    publishes the tensor; only one rank does.
+    publishes: whether this rank publishes the tensor; only one rank does.
     """
 
-    def __init__(self, tensor: Callable[[], Tensor], publishes: bool) -> None:
+    def __init__(self, tensor: Tensor, publishes: bool) -> None:
         self._tensor = tensor
         self._publishes = publishes
 
     def fill(self, tiles: Tiles) -> None:
-        _fill(self._tensor().detach(), 0, tiles)
+        _fill(self._tensor.detach(), 0, tiles)
 
     def values(self) -> Iterator[tuple[int, Array]]:
-        flat = self._tensor().detach().reshape(-1)
+        flat = self._tensor.detach().reshape(-1)
         return _values(flat, 0, 0, flat.numel() if self._publishes else 0)
 
     def deltas(self, base: Tiles, unit: int) -> Iterator[tuple[int, Array]]:
-        flat = self._tensor().detach().reshape(-1)
+        flat = self._tensor.detach().reshape(-1)
         return _deltas(flat, 0, 0, flat.numel() if self._publishes else 0, base)
 
 
@@ -133,12 +132,11 @@ class GatheredTensor:
         return flat, start, min(start + share, flat.numel())
 
 
-def create_accessor(tensor: Callable[[], Tensor], ranks: Ranks) -> TensorAccessor:
-    """Choose the accessor that fits the placement of the tensor which `tensor` returns."""
-    now = tensor()
-    if not is_sharded(now):
+def create_accessor(tensor: Tensor, ranks: Ranks) -> TensorAccessor:
+    """Choose the accessor that fits the tensor's placement."""
+    if not is_sharded(tensor):
         return PlainTensor(tensor, ranks.rank == 0)
-    return RowShardedTensor(now, ranks) if _is_row_sharded(now) else GatheredTensor(now, ranks)
+    return (RowShardedTensor if _is_row_sharded(tensor) else GatheredTensor)(tensor, ranks)
 
 
 def is_sharded(tensor: Any) -> bool:

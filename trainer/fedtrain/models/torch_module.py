@@ -6,7 +6,6 @@ tensors are exchanged as pairs of real numbers.
 
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import partial
 from types import MappingProxyType
 from typing import Any
 
@@ -85,11 +84,7 @@ class ModuleWeights:
         # shards.
         self._shards = {n: t for n, p in self._slots.items() if is_sharded(t := p.tensor)}
         self.sharded = bool(self._shards)
-        owners = ranks if self.sharded and ranks is not None else SingleRank()
-        self._accessors = {
-            name: sharding.create_accessor(partial(self._real_tensor, name), owners)
-            for name in tied
-        }
+        self._owners = ranks if self.sharded and ranks is not None else SingleRank()
 
     def tensors(self) -> Mapping[str, Tensor]:
         return {spec.name: self._tensor(spec.name) for spec in self.schema.tensors}
@@ -112,13 +107,20 @@ class ModuleWeights:
     def _real_tensor(self, name: str) -> Tensor:
         return as_real(self._tensor(name).detach())
 
+    def _access(self, name: str) -> sharding.TensorAccessor:
+        """An accessor for one use, because a tensor may move to other memory at any time: by
+        `to`, by `load_state_dict(assign=True)`, or when FSDP2 pads a shard."""
+        if name in self._shards:
+            self._reshard()
+            self._shards[name] = self._slots[name].tensor
+        return sharding.create_accessor(self._real_tensor(name), self._owners)
+
     @torch.no_grad()
     def fill(self, name: str, tiles: Tiles) -> None:
-        self._reshard()
-        self._accessors[name].fill(tiles)
+        self._access(name).fill(tiles)
 
     def values(self, name: str) -> Iterator[tuple[int, Array]]:
-        return self._accessors[name].values()
+        return self._access(name).values()
 
     def raw_values(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
         flat = self._real_tensor(name).reshape(-1)
@@ -127,7 +129,7 @@ class ModuleWeights:
         )
 
     def deltas(self, name: str, base: Tiles, unit: int = 1) -> Iterator[tuple[int, Array]]:
-        return self._accessors[name].deltas(base, unit)
+        return self._access(name).deltas(base, unit)
 
     def proximal(
         self, mu: float, names: Collection[str] | None = None, around: Weights | None = None
