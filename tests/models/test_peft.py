@@ -89,7 +89,6 @@ class Experts(nn.Module):
         self.weight = nn.Parameter(torch.randn(3, 8, 4))
 
 
-@pytest.mark.filterwarnings("ignore:Unsupported layer type")  # PEFT 0.18 warns about `Experts`
 def test_the_factors_of_experts_have_the_rank_of_each_and_no_common_product():
     model = nn.ModuleDict({"experts": Experts()})
     config = LoraConfig(r=2, target_modules=[], target_parameters=["experts.weight"])
