@@ -141,13 +141,16 @@ test-release-tests: tools proxies $(KERNEL)
 	$(TEST_GPU) -m gpu
 test-release-cluster: tools
 	$(TEST) -n 2 -m "release and cluster"
-# Warnings that old packages cause in each other: torch 2.9, matplotlib 3.9 and peft 0.18.
+# Warnings that old packages cause in each other: torch 2.9 and matplotlib 3.9.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
-	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning" \
-	-W "ignore:Could not find a config file in:UserWarning"
+	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
+# A test that hangs prints its stack and fails after 15 minutes.
+TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
+	pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "$(ALONE)" \
+	-o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
 test-release-lowest test-release-newest: test-release-%: tools # with the oldest and the newest dependencies
-	venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-		pytest -q --dist loadfile -n 2 $(WARNINGS_$*) -m "$(ALONE)" \
+	$(TEST_VERSIONS) $(FORKING)
+	$(TEST_VERSIONS) $(addprefix --ignore=,$(FORKING)) \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 test-release-older: tools # tests with an API server, on the oldest supported Kubernetes
 	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \

@@ -169,7 +169,9 @@ def test_no_training_starts_on_a_cached_model_that_may_lack_files(
     cache_weights_and_config()
     hub.faults = {"revision": [503] * 10}
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", bool(base))
-    with pytest.raises(UsageError, match=r"^spec.model.base.hub: .*may lack files"):
+    # For a commit whose list of files is not cached, huggingface_hub 1.31 itself refuses.
+    cause = "(may lack files|OfflineModeIsEnabled)" if "revision" in base else "may lack files"
+    with pytest.raises(UsageError, match=rf"^spec.model.base.hub: .*{cause}"):
         provide(a_training(None, **base), tmp_path)
 
 

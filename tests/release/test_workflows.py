@@ -81,7 +81,7 @@ def test_the_name_of_a_tag_is_no_program(tmp_path: Path) -> None:
     (tools / "gh").write_text('#!/bin/sh\necho "$3"\n')
     (tools / "gh").chmod(0o755)
     environment = {**os.environ, "TAG": evil, "PATH": f"{tools}:{os.environ['PATH']}"}
-    command = ["make", "-s", "publish", "-o", "release"]
+    command = ["make", "-s", "--no-print-directory", "publish", "-o", "release"]
     said = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
     assert said.stdout.strip() == evil
     assert [file.name for file in tmp_path.iterdir()] == ["bin"]
