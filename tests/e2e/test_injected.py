@@ -37,12 +37,14 @@ def injection(image: str) -> list[dict[str, Any]]:
         "Object.spec.initContainers.securityContext{allowPrivilegeEscalation: false, capabilities: "
         'Object.spec.initContainers.securityContext.capabilities{drop: ["ALL"]}}'
     )
-    sidecars = ", ".join(
+    sidecars = [
         f'Object.spec.initContainers{{name: "{name}", image: "{image}", restartPolicy: "Always", '
         f'command: ["sleep", "infinity"], securityContext: {security}}}'
         for name in INJECTED
-    )
-    change = f'[JSONPatch{{op: "add", path: "/spec/initContainers", value: [{sidecars}]}}]'
+    ]
+    # One at a time, because the API server of Kubernetes 1.34 panics on a list of objects.
+    add = 'JSONPatch{{op: "add", path: "/spec/initContainers{}", value: {}}}'.format
+    change = f"[{', '.join([add('', '[]'), *(add('/-', sidecar) for sidecar in sidecars)])}]"
     pods_made = {
         "apiGroups": [""],
         "apiVersions": ["v1"],

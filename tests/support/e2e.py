@@ -120,8 +120,11 @@ def reaches(name: str, phase: str, *, seconds: float = PATIENCE) -> dict[str, An
         assert status.get("phase") not in ("Succeeded", "Failed"), status
         return None
 
-    what = f"{name} {phase}; now {status_of(name)}"
-    return wait_until(what, there, seconds=seconds)
+    try:
+        return wait_until(f"{name} {phase}", there, seconds=seconds)
+    except AssertionError as error:
+        error.add_note(f"its status is now {status_of(name)}")
+        raise
 
 
 def pods(name: str, *labels: str) -> list[dict[str, Any]]:
