@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import gc
 import os
 import pathlib
 import re
@@ -72,6 +73,20 @@ other workers would have to wait for it.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     rank = {name: place for place, name in enumerate(LONGEST)}
     items.sort(key=lambda item: rank.get(item.nodeid.partition("::")[0], len(rank)))
+
+
+def pytest_collection_finish() -> None:
+    """Hide the imported libraries and the collected tests from the garbage collector.
+
+    Each training with a `Trainer` collects garbage, and each round lists all objects, which takes
+    seconds if they are millions.
+    """
+    gc.collect()
+    gc.freeze()
+
+
+def pytest_sessionfinish() -> None:
+    gc.unfreeze()  # or Triton reports its objects as leaks at exit
 
 
 def is_gpu_run(config: pytest.Config) -> bool:

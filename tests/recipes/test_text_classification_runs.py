@@ -81,7 +81,7 @@ def predict(export, texts, multi_label):
 @pytest.mark.parametrize(
     ("recipe", "fields"),
     [
-        pytest.param({}, {}, id="all weights"),
+        pytest.param({}, {}, id="all weights", marks=for_release),
         pytest.param({"freezeBase": True, "multiLabel": True}, {}, id="frozen, several labels"),
         pytest.param({"multiLabel": True}, {"adapters": {"rank": 8}}, id="lora", marks=for_release),
         pytest.param(
