@@ -159,6 +159,7 @@ test-release-older: tools # tests with an API server, on the oldest supported Ku
 	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 2 -m "apiserver and release" tests/api \
 		--ignore=tests/api/test_random_trainings_finish.py
 test-release-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
+	FEDTRAIN_KUBERNETES=1.37 $(PYTHON) -m devcluster binary helm # or the tests of the chart are skipped
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not release"
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 2 -m "apiserver and release and not cluster" tests/api tests/chart
