@@ -5,6 +5,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -170,7 +171,8 @@ def test_no_training_starts_on_a_cached_model_that_may_lack_files(
     hub.faults = {"revision": [503] * 10}
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", bool(base))
     # For a commit whose list of files is not cached, huggingface_hub 1.31 itself refuses.
-    cause = "(may lack files|OfflineModeIsEnabled)" if "revision" in base else "may lack files"
+    library_may_refuse = "revision" in base and version("huggingface_hub").startswith("1.")
+    cause = "(may lack files|OfflineModeIsEnabled)" if library_may_refuse else "may lack files"
     with pytest.raises(UsageError, match=rf"^spec.model.base.hub: .*{cause}"):
         provide(a_training(None, **base), tmp_path)
 
