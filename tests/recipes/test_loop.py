@@ -55,7 +55,8 @@ def test_a_step_is_adamw_on_the_clipped_gradient_plus_the_proximal_term(site, ca
     receipt = site.exchange.receipt(task)
     assert receipt.samples == 10 * batch["attention_mask"].sum()
     assert receipt.metrics["loss"] == pytest.approx(np.mean(losses), rel=1e-5)
-    assert f"step 10 of 10: loss {receipt.metrics['loss']:.4f}" in "".join(capfd.readouterr())
+    line = f"round {task.round}, step 10 of 10: loss {receipt.metrics['loss']:.4f}"
+    assert line in "".join(capfd.readouterr())
 
 
 @pytest.mark.parametrize("private", [False, True])

@@ -177,7 +177,7 @@ class _LossLog:
     """
 
     def __init__(self, trainer: Trainer, rnd: Round, last: int, totals: list[float]) -> None:
-        self._trainer, self._last = trainer, last
+        self._trainer, self._round, self._last = trainer, rnd.number, last
         self.totals = self._logged = totals
         self._step = torch.zeros(2, device=trainer.args.device)
         for callback in trainer.callback_handler.callbacks:
@@ -203,7 +203,7 @@ class _LossLog:
             trainer.log(self._average(self._logged) | {"learning_rate": self._learning_rate()})
             self._logged = self.totals
             if state.is_world_process_zero:
-                log(f"private step {state.global_step} of {state.max_steps}")
+                log(f"round {self._round}, private step {state.global_step} of {state.max_steps}")
 
     def metrics(self) -> dict[str, float]:
         return self._average([0.0, 0.0])

@@ -79,7 +79,9 @@ class OrdinaryLoop:
             if progress.steps % LOGGED_STEPS == 0:
                 time = f", {clock.seconds:.0f} of {clock.limit} s"
                 share = f" of {len(batches)}" if clock.limit is None else time
-                runner.log(f"step {progress.steps}{share}: loss {sum(recent) / len(recent):.4f}")
+                part = "fine-tuning" if rnd.final else f"round {rnd.number}"
+                mean = sum(recent) / len(recent)
+                runner.log(f"{part}, step {progress.steps}{share}: loss {mean:.4f}")
                 recent.clear()
         samples = progress.tokens if rnd.unit == "Tokens" else len(records)
         metrics = {"loss": progress.losses / progress.steps}

@@ -59,7 +59,7 @@ class PrivateLoop:
             if runner.ranks.rank == 0 and (is_last or steps.taken % LOGGED_STEPS == 0):
                 values = _average(losses - logged[0], count - logged[1]) | {"learning_rate": rate}
                 log_step(self._task, rnd.number, steps.taken, values)
-                runner.log(f"private step {steps.taken} of {steps.planned}")
+                runner.log(f"round {rnd.number}, private step {steps.taken} of {steps.planned}")
                 logged = losses, count
             rnd.step(losses=[losses, count])
         model.zero_grad()
