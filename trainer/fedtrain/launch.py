@@ -54,6 +54,7 @@ from fedtrain.supervisor import local_only, roster_report, trial_notes
 from fedtrain.supervisor.hang_detection import HangWatchdog
 from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict, had_budget
 from fedtrain.supervisor.process import ProcessGroup
+from fedtrain.supervisor.progress_outlet import publish_progress
 from fedtrain.supervisor.task_reader import read_task
 
 LINGER_SECONDS = 15.0
@@ -90,7 +91,7 @@ def _launch(command: list[str]) -> Verdict:
         log(f"{task.output} already has a receipt; skipping the command")
         return Verdict(exit=Exit.OK, message=previous)
     if is_local_only(task):
-        return local_only.run(task, folder, functools.partial(_run, command))
+        return local_only.run(task, folder, functools.partial(_run, command, task))
     if task.budget is not None and _speaks_for_library(command[0]):
         from fedtrain.privacy import budget  # other tasks start faster without it
 
@@ -100,8 +101,8 @@ def _launch(command: list[str]) -> Verdict:
         from fedtrain.identity import stand_in  # it needs `cryptography`, as the training will
 
         with stand_in.make_up_identity(task, os.environ) as sealed:
-            return _run(command, sealed, folder, _copy_environment())
-    return _run(command, task, folder, _copy_environment())
+            return _run(command, task, sealed, folder, _copy_environment())
+    return _run(command, task, task, folder, _copy_environment())
 
 
 def _speaks_for_library(program: str) -> bool:
@@ -118,8 +119,13 @@ def _copy_environment() -> dict[str, str]:
 
 
 def _run(
-    command: list[str], task: ParticipantTask, folder: Path, environment: dict[str, str]
+    command: list[str],
+    given: ParticipantTask,
+    task: ParticipantTask,
+    folder: Path,
+    environment: dict[str, str],
 ) -> Verdict:
+    """Run the command for `task`, which is the `given` one as the script gets it."""
     nodes, node = int(os.environ.get("PET_NNODES", "1")), int(os.environ.get("PET_NODE_RANK", "0"))
     prepare_environment(environment, nodes)
     if task.budget is not None:
@@ -137,7 +143,7 @@ def _run(
         timeout = float(environment[HANG_ENV]) if environment.get(HANG_ENV) else None
         watch = HangWatchdog(process.prefix, timeout, nodes, process.kill)
         try:
-            with watch:
+            with watch, publish_progress(process.prefix, given):
                 code = process.run(command)
         except OSError as error:
             message = f"{command[0]!r} cannot be started: {error.strerror or error}"

@@ -20,6 +20,7 @@ from fedtrain.contract.label_counts import *
 from fedtrain.contract.local_only import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
+from fedtrain.contract.progress import *
 from fedtrain.contract.recipes import *
 from fedtrain.contract.record_counts import *
 from fedtrain.contract.results import *

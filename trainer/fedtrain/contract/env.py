@@ -74,6 +74,10 @@ CARRIER_ENV = "FEDTRAIN_CARRIER"
 HANG_ENV = "FEDTRAIN_HANG_TIMEOUT"
 """Seconds without a training step before `fedtrain.launch` treats a rank as hung; none if unset."""
 
+PROGRESS_ENV = "FEDTRAIN_PROGRESS"
+"""Where `fedtrain.launch` publishes the task's progress: on a port, or in a folder; nowhere if
+unset."""
+
 GPUS_ENV = "FEDTRAIN_GPUS"
 """Number of GPUs that this pod, or this node of `fedtrain run`, was given; unset without any."""
 

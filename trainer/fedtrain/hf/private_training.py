@@ -61,7 +61,8 @@ def train_round(trainer: Trainer, rnd: Round, patients: Patients, every: int | N
             losses.add(own)
         if ends_step:
             trainer.state.global_step += 1
-            losses.end_step()
+            loss = losses.end_step()
+            rnd.report(trainer.state.global_step - first, planned, loss=loss)
             seek(trainer.lr_scheduler, trainer.state.global_step)
             rnd.step(losses=losses.totals)
         else:
@@ -189,8 +190,9 @@ class _LossLog:
         self._step[0] += finite.sum().item()
         self._step[1] += len(finite)
 
-    def end_step(self) -> None:
-        """Add the ranks' losses to the totals, and log them if it is time to; collective."""
+    def end_step(self) -> float | None:
+        """Add the ranks' losses to the totals, log them if it is time to, and return their mean;
+        collective."""
         trainer, state = self._trainer, self._trainer.state
         losses, count = trainer.accelerator.reduce(self._step, "sum").tolist()
         self._step.zero_()
@@ -204,6 +206,7 @@ class _LossLog:
             self._logged = self.totals
             if state.is_world_process_zero:
                 log(f"round {self._round}, private step {state.global_step} of {state.max_steps}")
+        return losses / count if count else None
 
     def metrics(self) -> dict[str, float]:
         return self._average([0.0, 0.0])

@@ -1,5 +1,6 @@
 """Drives a `Trainer` through the rounds of a federation; see `fedtrain.hf`."""
 
+import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from types import EllipsisType
 from typing import Any
@@ -77,12 +78,8 @@ def train_each_round(
             seek(scheduler, 0)
         # Give train() the bare model, so that it makes a new DDP in each round.
         trainer.model_wrapped = trainer.model  # type: ignore[assignment]
-        progress = _ProgressCallback(rnd)
-        trainer.add_callback(progress)
-        try:
+        with _ProgressCallback(trainer, rnd).attach():
             result = trainer.train()
-        finally:
-            trainer.remove_callback(progress)
         steps, tokens = result.global_step, trainer.state.num_input_tokens_seen
         samples = _count_samples(trainer, rnd, steps, tokens)
         rnd.submit(samples=samples, steps=steps, metrics={"loss": result.training_loss})
@@ -124,13 +121,12 @@ def train_across_rounds(
     _unwrap_model(trainer)
     exchange = _ExchangeCallback(trainer, first, iterator, every, arguments)
     get_loader = trainer.get_train_dataloader
-    trainer.add_callback(exchange)
     trainer.get_train_dataloader = lambda: _RepeatingLoader(trainer, get_loader)  # type: ignore
     try:
-        trainer.train()
+        with exchange.attach():
+            trainer.train()
     finally:
         trainer.get_train_dataloader = get_loader  # type: ignore[method-assign]
-        trainer.remove_callback(exchange)
 
 
 def _train_privately(
@@ -178,10 +174,39 @@ def _check_schedule(rnd: Round, every: int, max_steps: int) -> None:
 class _ProgressCallback(TrainerCallback):
     """A callback that reports each step, and each evaluated batch, as progress of this rank."""
 
-    def __init__(self, rnd: Round) -> None:
-        self._round = rnd
+    def __init__(self, trainer: Trainer, rnd: Round) -> None:
+        self._trainer, self._round = trainer, rnd
+        self._loss: Any = None
+
+    @contextlib.contextmanager
+    def attach(self) -> Iterator[None]:
+        """Follow the trainer within the block. A callback gets the loss only every `logging_steps`,
+        which is 500 by default, so this also adds up what `training_step` returns."""
+        trainer, own = self._trainer, vars(self._trainer).get("training_step")
+        take_pass = trainer.training_step
+
+        def take_counted_pass(*args: Any, **options: Any) -> Any:
+            loss = take_pass(*args, **options)
+            self._loss = loss.detach() if self._loss is None else self._loss + loss.detach()
+            return loss
+
+        vars(trainer)["training_step"] = take_counted_pass
+        trainer.add_callback(self)
+        try:
+            yield
+        finally:
+            trainer.remove_callback(self)
+            del vars(trainer)["training_step"]
+            if own is not None:
+                vars(trainer)["training_step"] = own
 
     def on_step_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
+        self._report_step(state.global_step, state.max_steps)
+
+    def _report_step(self, step: int, total: int) -> None:
+        loss, self._loss = self._loss, None
+        records = self._trainer.get_total_train_batch_size(self._trainer.args)
+        self._round.report(step, total, loss=loss, records=records)
         self._round.step()
 
     def on_prediction_step(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
@@ -199,8 +224,8 @@ class _ExchangeCallback(_ProgressCallback):
         every: int,
         arguments: RoundArguments,
     ) -> None:
-        super().__init__(first)
-        self._trainer, self._rounds, self._every = trainer, iterator, every
+        super().__init__(trainer, first)
+        self._rounds, self._every = iterator, every
         self._arguments = arguments
         self._losses = _MeanLoss(0)
         self._tokens = 0
@@ -212,7 +237,7 @@ class _ExchangeCallback(_ProgressCallback):
         set_seed(self._trainer.args.seed)  # again: an evaluation may have drawn random numbers
 
     def on_step_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
-        self._round.step()
+        self._report_step(state.global_step - (self._round.number - 1) * self._every, self._every)
         if state.global_step >= self._round.number * self._every or control.should_training_stop:
             control.should_log = True  # make the Trainer log the round's loss
             control.should_epoch_stop = True

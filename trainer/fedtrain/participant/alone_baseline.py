@@ -31,6 +31,7 @@ from fedtrain.participant.exchange_store import Store, Submission
 from fedtrain.participant.local_layers import MODEL_FILE, LocalTensors
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
+from fedtrain.supervisor.progress import tracker
 
 Attempt = tuple[int, int]
 """A round, and the attempt that trained it."""
@@ -52,6 +53,7 @@ def train_alone(session: Session, evaluate: Evaluate | None) -> Iterator[Round]:
     previous = ranks.on_rank_zero(lambda: _find_progress(task, can_resume=can_resume))
     for number in range(previous[0] + 1 if previous else 1, task.round + 1):
         ranks.log(f"training alone: round {number} of {task.round}")
+        tracker.set_lap(number - 1, task.round)
         yield from _local_session(session, Role.TRAIN, number, previous).run(evaluate)
         previous = number, task.attempt
     yield from _local_session(session, Role.EVALUATE, task.round, previous).run(evaluate)

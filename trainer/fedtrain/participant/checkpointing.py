@@ -36,6 +36,7 @@ from fedtrain.participant import seeds
 from fedtrain.participant.sigterm import SigtermFlag
 from fedtrain.supervisor import outcome, trial_notes
 from fedtrain.supervisor.heartbeat import Heartbeat
+from fedtrain.supervisor.progress import tracker
 
 if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase
@@ -129,6 +130,7 @@ class Checkpointer:
         """See `Round.step`."""
         self._steps += 1
         self._progress = progress
+        tracker.count_step(self._steps)
         if self._timer is not None:
             self._timer.tick()
         self._beat()

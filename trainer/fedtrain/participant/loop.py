@@ -35,6 +35,7 @@ from fedtrain.participant.submit_checks import (
 )
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.supervisor import outcome
+from fedtrain.supervisor.progress import tracker
 from fedtrain.supervisor.task_reader import read_task
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ def rounds(
     optimizer_state = OptimizerState(model, optimizer, ranks)
     layers: LocalLayers | None = None
     for store in _pending_tasks(source, ranks):
+        tracker.begin(store.task, ranks.rank)
         if is_private := store.task.budget is not None:
             outcome.mark_budget()
         is_alone = store.task.role is Role.ALONE

@@ -17,6 +17,7 @@ from fedtrain.participant.checkpointing import DEFAULT_EVERY, Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.submit_checks import clean_metrics, parse_samples
+from fedtrain.supervisor.progress import tracker
 
 if TYPE_CHECKING:
     from fedtrain.privacy.private_round import PrivateRound
@@ -171,9 +172,10 @@ class Round:
         parts = {} if scheduler is None else {"scheduler": scheduler}
         run.taken = self.resume(optimizer=optimizer, **parts).get("steps", 0)
 
-        def end_step() -> None:
+        def end_step(loss: Any) -> None:
             if scheduler is not None:
                 scheduler.step()
+            self.report(run.taken, run.planned, loss=loss)
             self.step(steps=run.taken)
 
         return training_loop.train(
@@ -317,6 +319,32 @@ class Round:
             self._checkpointer.alive()
         else:
             self._checkpointer.step(progress)
+
+    def report(
+        self,
+        step: int,
+        total: int | None = None,
+        *,
+        loss: Any = None,
+        records: int | None = None,
+        tokens: int | None = None,
+    ) -> None:
+        """Show how far the round is, in `fedtrain watch`, kubectl and Prometheus. It is optional.
+
+            rnd.report(step + 1, len(loader), loss=loss, records=len(batch))
+
+        It takes about a microsecond, and only the call on rank 0 counts. With a privacy budget,
+        the coordinator sees none of it, and with sealed updates, not the loss.
+
+        Args:
+            step: The number of steps that the round has finished, over all of its epochs.
+            total: The number of steps in the round, from which the time left follows.
+            loss: The loss of this step, as a number or a tensor with one element.
+            records: The number of records in this step, over all ranks.
+            tokens: The number of tokens in this step, in place of `records`.
+        """
+        total = None if total is None else operator.index(total)
+        tracker.report(operator.index(step), total, loss=loss, records=records, tokens=tokens)
 
     def alive(self) -> None:
         """Report progress during work other than steps that may outlast `trainer.hangTimeout`."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.user_state import State
-from fedtrain.contract import ParticipantTask, Role, strategy_info
+from fedtrain.contract import ParticipantTask, Role, Stage, strategy_info
 from fedtrain.distributed import checkpoint_sync
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, FedtrainError
@@ -41,6 +41,7 @@ from fedtrain.privacy.budget import (
 )
 from fedtrain.privacy.local_metrics import evaluate_locally, save_training
 from fedtrain.supervisor import outcome
+from fedtrain.supervisor.progress import tracker
 
 if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase
@@ -218,6 +219,7 @@ class Session:
         try:
             if self.frozen is not None:
                 self.frozen.begin_round()
+            tracker.enter(Stage.TRAINING)
             yield rnd
             if not self.submitted:
                 rnd._submit(_no_submit())
@@ -320,6 +322,7 @@ class Session:
 
     def publish(self, write: Callable[[], str]) -> None:
         """Call `write` on all ranks of a sharded model, else on rank 0, and report its receipt."""
+        tracker.finish_training()
         run = self.ranks.on_all_ranks if self.weights.sharded else self.ranks.on_rank_zero
         self.report_done(self.store.task, run(write))
 
@@ -327,6 +330,7 @@ class Session:
         """Measure the model, and a personal model, whose metrics get the prefix `personal_`."""
         evaluate = _check_evaluate(evaluate)
         private = self.store.task.budget is not None
+        tracker.enter(Stage.EVALUATING)
         result = evaluate(self.model)
         metrics, samples = parse_evaluation(result, private=private)
         answers = result.get("answers")

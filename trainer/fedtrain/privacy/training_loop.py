@@ -47,9 +47,12 @@ def train(
     loss: Loss,
     microbatch: int | None,
     on_pass: Callable[[], None],
-    on_step: Callable[[], None],
+    on_step: Callable[[torch.Tensor | None], None],
 ) -> float:
-    """Take the remaining steps; collective. Returns the mean of their finite losses, or NaN."""
+    """Take the remaining steps; collective. Returns the mean of their finite losses, or NaN.
+
+    on_step: gets the mean loss of this rank's records in the step, if it had any.
+    """
     ranks, is_private = steps.ranks, isinstance(steps, PrivateSteps)
 
     def explain(error: Exception) -> None:
@@ -60,11 +63,12 @@ def train(
 
     gradients = RecordGradients(model, steps.trained, loss, microbatch=microbatch, explain=explain)
     shares = (steps.divide(steps.draw())[ranks.rank] for _ in range(steps.planned - steps.taken))
-    losses = []
+    losses: list[torch.Tensor] = []
     hidden = steps.hide_output() if isinstance(steps, PrivateSteps) else nullcontext()
     with torch.enable_grad(), warnings.catch_warnings(), hidden:
         warnings.filterwarnings("ignore", "There is a performance drop")  # vmap loops by itself
         for stacks in read_each(source, Stacked(source), shares, is_secret=is_private):
+            before = len(losses)
             for stack in stacks:
                 steps.begin_pass()
                 for each, own in gradients.compute(stack):
@@ -76,7 +80,7 @@ def train(
                     del each  # so that the next gradients can reuse its memory
             steps.finish()
             torch.clear_autocast_cache()  # an autocast around this call keeps the old weights
-            on_step()
+            on_step(torch.cat(losses[before:]).nanmean() if losses[before:] else None)
     return _average(losses, steps)
 
 

@@ -7,7 +7,6 @@ import contextlib
 import json
 import os
 import resource
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,6 +21,7 @@ from fedtrain.contract import (
     TRIAL_ENV,
     TRIAL_STEPS_FILE,
 )
+from fedtrain.supervisor.progress import read_gpu_peak
 from fedtrain.supervisor.task_reader import read_task
 
 _WRITE_INTERVAL = 0.5  # seconds; the agent may stop a trial at any step
@@ -54,9 +54,8 @@ class StepTimer:
         }
         if self._steps > 1:
             notes["stepSeconds"] = (self._last - self._first) / (self._steps - 1)
-        torch = sys.modules.get("torch")
-        if torch is not None and torch.cuda.is_initialized():
-            notes["gpuMemory"] = torch.cuda.max_memory_reserved()
+        if (peak := read_gpu_peak()) is not None:
+            notes["gpuMemory"] = peak
         with _notes_file(TRIAL_STEPS_FILE) as path:
             atomic.replace_file(path, json.dumps(notes))
 

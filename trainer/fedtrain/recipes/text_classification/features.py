@@ -22,6 +22,7 @@ from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_r
 from fedtrain.recipes.training.groups import Grouping, pad_group, plan_grouping
 from fedtrain.recipes.training.heads import select_inputs
 from fedtrain.recipes.training.loading import count_vocabulary
+from fedtrain.supervisor.progress import tracker
 
 _BATCH_TOKENS = {"cpu": 1024, "cuda": 16384}
 _SORTED_TOGETHER = 1024
@@ -157,6 +158,7 @@ def _extract_all(
     for start in range(0, len(records), _SORTED_TOGETHER):
         chunk = [records[at] for at in range(start, min(start + _SORTED_TOGETHER, len(records)))]
         yield extractor.extract_apart(chunk) if private else extractor.extract(chunk)
+        tracker.report(start + len(chunk), len(records))
 
 
 def _write(path: Path, pieces: Iterator[NDArray[np.float32]]) -> None:

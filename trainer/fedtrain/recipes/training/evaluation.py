@@ -19,6 +19,7 @@ from fedtrain.recipes.training.batches import (
 from fedtrain.recipes.training.private_data import FailedPasses
 from fedtrain.recipes.training.recipe import Sums
 from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.supervisor.progress import tracker
 
 _SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
@@ -61,9 +62,11 @@ def _summarize(
     recipe.model.eval()
     mine = range(ranks.rank, len(records), ranks.world)
     sums = recipe.create_sums()
+    tracker.report(0, len(records))
     # All ranks make as many turns as the one with the most records.
     for start in range(0, math.ceil(len(records) / ranks.world), _SORTED_TOGETHER):
         sums += count([records[at] for at in mine[start : start + _SORTED_TOGETHER]])
+        tracker.report(min(len(records), (start + _SORTED_TOGETHER) * ranks.world), len(records))
     (total,) = runner.sum_ranks(sums)
     return recipe.summarize(total, len(records)) | {"samples": len(records)}
 

@@ -14,6 +14,7 @@ from fedtrain.recipes.training.optimizer import create_optimizer, set_learning_r
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import Tuning
 from fedtrain.recipes.training.time_limit import TimeLimit
+from fedtrain.supervisor.progress import tracker
 
 MAX_GRADIENT_NORM = 1.0
 """A step's gradient is clipped to this L2 norm, before a strategy such as FedProx adds its term."""
@@ -74,6 +75,9 @@ class OrdinaryLoop:
             progress.steps += 1
             progress.tokens += tokens
             progress.losses += loss
+            left = None if clock.limit is None else max(0.0, clock.limit - clock.seconds)
+            total = len(batches) if left is None else None
+            tracker.report(progress.steps, total, loss=loss, tokens=tokens, seconds_left=left)
             rnd.step()
             recent.append(loss)
             if progress.steps % LOGGED_STEPS == 0:

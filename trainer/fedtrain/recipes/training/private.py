@@ -61,6 +61,8 @@ class PrivateLoop:
                 log_step(self._task, rnd.number, steps.taken, values)
                 runner.log(f"round {rnd.number}, private step {steps.taken} of {steps.planned}")
                 logged = losses, count
+            mean = _average(added, drawn).get("loss")
+            rnd.report(steps.taken, steps.planned, loss=mean, records=int(drawn))
             rnd.step(losses=[losses, count])
         model.zero_grad()
         rnd.submit(samples=len(records), steps=steps.planned, metrics=_average(losses, count))

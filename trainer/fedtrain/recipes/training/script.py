@@ -18,7 +18,7 @@ from transformers.utils import logging
 
 import fedtrain
 from fedtrain import compat
-from fedtrain.contract import RECIPES, SCRATCH_ENV, ParticipantTask, training_folder
+from fedtrain.contract import RECIPES, SCRATCH_ENV, ParticipantTask, Stage, training_folder
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.participant import devices, seeds
@@ -36,6 +36,7 @@ from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from fedtrain.supervisor import outcome, trial_notes
+from fedtrain.supervisor.progress import tracker
 from fedtrain.supervisor.task_reader import read_task, runs_local_only
 
 _PREVIEW_LENGTH = 4000
@@ -102,14 +103,16 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     def read_records(*, training: bool) -> tuple[Split | None, Split | None]:
         options = build_options(training=training)
         encoder = recipe.create_encoder(options)
-        splits = read(fedtrain.data_dir(), options, encoder, _open_cache(task, temporary))
+        with tracker.interrupt(Stage.READING):
+            splits = read(fedtrain.data_dir(), options, encoder, _open_cache(task, temporary))
         if shown := splits[0 if training else 1]:
             _show_first(recipe, shown.records)
         return splits
 
     @functools.cache
     def prepare_records(split: Split) -> Records:
-        return recipe.prepare_records(split.records, private=reads_privately)
+        with tracker.interrupt(Stage.READING):
+            return recipe.prepare_records(split.records, private=reads_privately)
 
     def train_round(rnd: fedtrain.Round) -> None:
         if args.evaluate_only or not args.files:
