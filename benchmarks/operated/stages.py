@@ -33,7 +33,7 @@ conditions:
 - {type: {{ . }}, status: "True", lastTransitionTime: {{ Now | Quote }}}
 {{ end }}
 phase: Running
-podIP: 10.0.0.1
+podIP: 127.0.0.1
 startTime: {{ Now | Quote }}
 """
 

@@ -31,6 +31,12 @@ spec:
     - name: Participants
       type: string
       jsonPath: .status.reported
+    - name: Activity
+      type: string
+      jsonPath: .status.activity.summary
+    - name: Left
+      type: string
+      jsonPath: .status.activity.left
     - name: Metric
       type: string
       jsonPath: .status.score
@@ -4454,6 +4460,120 @@ spec:
                 maxLength: 253
                 title: text
                 type: string
+              activity:
+                description: What the training is doing. The operator refreshes it when it writes
+                  the status anyway, and otherwise at most every 30 seconds. No decision depends on
+                  it.
+                properties:
+                  updatedAt:
+                    description: When the operator last refreshed this.
+                    format: date-time
+                    type: string
+                  summary:
+                    description: Stage and step of the first entry of `tasks`, like Training 1200/4580.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  left:
+                    description: Time from `updatedAt` to `endsAt`, like 12m.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  round:
+                    description: Number of the round that `roundEndsAt` is about.
+                    type: integer
+                  roundSeconds:
+                    type: number
+                    description: Moving average of the time between the starts of two rounds, without
+                      round 0.
+                  roundEndsAt:
+                    format: date-time
+                    type: string
+                    description: When the round is expected to end. It follows the participants' progress
+                      if all report any, and `roundSeconds` otherwise.
+                  endsAt:
+                    format: date-time
+                    type: string
+                    description: When the last round is expected to end. The last evaluation, the
+                      baseline Alone and fine-tuning come after that.
+                  tasks:
+                    description: Up to 20 tasks that are starting or running, those that will take
+                      longest first.
+                    items:
+                      description: How far a task is. Its own pods report the figures, and nothing
+                        checks them.
+                      properties:
+                        name:
+                          description: Name of the participant that does the task; empty for fedtrain's
+                            own tasks.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        role:
+                          description: Role of the task, such as train, evaluate or alone.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        round:
+                          description: Number of the round that the task belongs to.
+                          type: integer
+                        attempt:
+                          description: Number of the attempt at the task.
+                          type: integer
+                        stage:
+                          description: Starting, Loading, ReadingData, Training, Evaluating or Uploading.
+                            It is Running if the task reports no progress, which it never does with
+                            a privacy budget.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        startedAt:
+                          format: date-time
+                          type: string
+                          description: When all pods of the attempt were first ready.
+                        step:
+                          type: integer
+                          description: Finished optimizer steps in the stage Training, and finished
+                            records in other stages.
+                        total:
+                          type: integer
+                          description: Number of steps or records in the stage, if the task knows
+                            it.
+                        loss:
+                          type: number
+                          description: Mean training loss of the last ten steps. It is missing for
+                            sealed updates, and for a site whose owner has not allowed it.
+                        speed:
+                          type: number
+                          description: Tokens, records or steps per second, as `unit` says.
+                        unit:
+                          maxLength: 253
+                          title: text
+                          type: string
+                          description: 'What `speed` counts: Tokens, Records or Steps.'
+                        gpuMemory:
+                          type: integer
+                          description: The most bytes that the task's first process has reserved on
+                            its GPU.
+                        endsAt:
+                          format: date-time
+                          type: string
+                          description: When the stage is expected to end.
+                        advancedAt:
+                          format: date-time
+                          type: string
+                          description: When the task last advanced.
+                      required:
+                      - role
+                      - round
+                      - stage
+                      type: object
+                    maxItems: 20
+                    type: array
+                    x-kubernetes-list-type: atomic
+                required:
+                - updatedAt
+                type: object
               abandonedRounds:
                 items:
                   type: integer

@@ -19,6 +19,7 @@ from fedoperator.controller.health import Health
 from fedoperator.controller.hub_connections import HubConnections
 from fedoperator.controller.leader_election import LeaderElector
 from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.controller.progress_polls import ProgressPolls
 from fedoperator.controller.rbac_check import RbacCheck
 from fedoperator.controller.reconcile import Reconciler
 from fedoperator.controller.settings import Settings
@@ -58,6 +59,7 @@ class Operator:
             defaults=settings.training_pods,
         )
         hubs = HubConnections(lambda key: self._queue.enqueue(key, urgent=True))
+        self._progress = ProgressPolls(self._cluster, metrics, lambda key: self._queue.enqueue(key))
         reconciler = Reconciler(
             self._cluster,
             committer,
@@ -65,6 +67,7 @@ class Operator:
             hubs,
             controller_image=settings.controller_image,
             defaults=settings.training_pods,
+            progress=self._progress,
         )
         self._queue = queue = WorkQueue(reconciler.reconcile, metrics=metrics)
         loop = asyncio.get_running_loop()
@@ -113,7 +116,9 @@ class Operator:
     async def _lead_and_reconcile(self) -> None:
         await self._leader.acquire()
         await _run_until_first_exit(
-            self._leader.renew_forever(), self._queue.run(self._settings.workers)
+            self._leader.renew_forever(),
+            self._queue.run(self._settings.workers),
+            self._progress.run(),
         )
 
     async def _watch_when_crds_exist(self) -> None:

@@ -30,4 +30,21 @@ spec:
     ports:
     - {protocol: TCP, port: 7448}
     - {protocol: TCP, port: 15008}  # the tunnel of ambient Istio
+  # The progress of participants' pods, and that of sites, which the gateway has.
+  {{- $participants := dict "key" "fedtrain.dev/participant" "operator" "Exists" }}
+  {{- $gateways := dict "key" "app.kubernetes.io/component" "operator" "In" "values" (list "gateway") }}
+  {{- range $source := list (list $participants 7449) (list $gateways .Values.metrics.port) }}
+  - to:
+    - podSelector:
+        matchExpressions: [{{ first $source | toJson }}]
+      {{- with include "fedtrain.watched" $ }}
+      namespaceSelector:
+        matchLabels: {kubernetes.io/metadata.name: {{ . | quote }}}
+      {{- else }}
+      namespaceSelector: {}
+      {{- end }}
+    ports:
+    - {protocol: TCP, port: {{ last $source }}}
+    - {protocol: TCP, port: 15008}  # the tunnel of ambient Istio
+  {{- end }}
 {{- end }}

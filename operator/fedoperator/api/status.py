@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from fedoperator.api.activity import Activity
 from fedoperator.api.base import (
     Condition,
     GlobalModel,
@@ -190,6 +191,8 @@ class TrainingStatus(StatusModel):
 
     progress: ShortText = ""
     """Published rounds (not counting round 0) out of spec.rounds, like 3/10."""
+
+    activity: Activity | None = None
 
     abandoned_rounds: Annotated[list[int], Field(max_length=MAX_ABANDONED)] | None = None
     """Numbers of the rounds that made no model, because key holders could not open their sealed

@@ -8,8 +8,10 @@ they are current before it creates or deletes anything.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from fedoperator.api.activity import Activity
 from fedoperator.api.base import Condition, truncate_time
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.round import FederatedRound, parse_round_number, round_name
@@ -23,13 +25,14 @@ from fedoperator.controller.hub_connections import HubConnections
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.controller.pod_groups import PodGroups
+from fedoperator.controller.progress_polls import ProgressPolls
 from fedoperator.controller.work_queue import MIN_INTERVAL, Key, ReconcileResult
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.resources.labels import is_user_copy
 from fedoperator.resources.metadata import Object, is_deleting, is_owned
-from fedoperator.rounds import admission, continuation, training_status
+from fedoperator.rounds import activity, admission, continuation, resident_pods, training_status
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import STARTUP_GRACE, Observed, Problem
 from fedoperator.rounds.plan import Plan
@@ -63,7 +66,9 @@ class Reconciler:
         *,
         controller_image: str | None = None,
         defaults: PodDefaults = BUILT_IN,
+        progress: ProgressPolls | None = None,
     ) -> None:
+        self._progress = progress or ProgressPolls(cluster, metrics, lambda _: None)
         self._controller_image = controller_image
         self._defaults = defaults
         self._cluster = cluster
@@ -107,13 +112,19 @@ class Reconciler:
         observed, pod_lost_at = await self._observe(training, rounds, jobs, cache, now)
 
         plan = await self._decide(stored, training, rounds, observed, now)
+        latest = activity.list_latest(rounds, plan.rounds)
+        shown = self._progress.describe(training.replace(status=plan.status), latest, now)
+        status = activity.merge(_read_status(stored), plan.status, shown)
+        plan = replace(plan, status=status)
 
         suspects = stale_list.jobs_to_read(training, rounds, observed, plan)
         await stale_list.check(self._cluster, training, listed, suspects, cache.missing_jobs)
         acted = await self._committer.commit(stored, training, rounds, plan, cache)
         groups_rejected = await self._pod_groups.ensure(training, jobs)
         self._hubs.send_tasks(key, plan)
-        self._export_metrics(key, training, plan, cache)
+        workloads = resident_pods.merge_reports(observed)
+        self._progress.watch(training.replace(status=status), latest, workloads)
+        self._export_metrics(key, training, plan, cache, shown)
 
         retry_at = now if acted else cache.create_backoff.next_retry_at()
         regroup_at = now + STARTUP_GRACE if groups_rejected else None
@@ -192,6 +203,7 @@ class Reconciler:
         if (cache := self._caches.pop(key, None)) is not None:
             self._pod_groups.forget(cache.uid)
         self._hubs.forget(key)
+        self._progress.forget(key)
         self._metrics.remove_training(key)
 
     async def _read_rounds(
@@ -258,21 +270,26 @@ class Reconciler:
             raise
 
     def _export_metrics(
-        self, key: Key, training: Training, plan: Plan, cache: TrainingCache
+        self, key: Key, training: Training, plan: Plan, cache: TrainingCache, shown: Activity | None
     ) -> None:
         total = training.spec.rounds
         snapshot = TrainingSnapshot(status=plan.status, rounds=total, records=cache.rounds)
-        self._metrics.set_training(key, snapshot)
+        self._metrics.set_training(key, replace(snapshot, activity=shown))
 
     async def _set_blocked(self, stored: Object, reason: str, message: str) -> None:
         """Mark the training as Blocked for a problem outside `decide`."""
-        meta, old = stored["metadata"], TrainingStatus.model_validate(stored.get("status") or {})
+        meta, old = stored["metadata"], _read_status(stored)
         if old.terminal or is_deleting(stored):
             return
         status = _blocked_status(old, meta.get("generation", 1), reason, message, self._clock())
         await self._committer.write_status(stored, status)
         key = (meta["namespace"], meta["name"])
+        self._progress.forget(key)
         self._metrics.set_training(key, TrainingSnapshot(status=status))
+
+
+def _read_status(stored: Object) -> TrainingStatus:
+    return TrainingStatus.model_validate(stored.get("status") or {})
 
 
 def _parse_training(stored: Object) -> Training:
@@ -307,7 +324,7 @@ def _blocked_status(
     conditions = training_status.add_health_conditions(
         [*(c for c in old.conditions if c.type != "Blocked"), blocked]
     )
-    changes = {"phase": "Blocked", "reason": reason, "message": blocked.message}
+    changes = {"phase": "Blocked", "reason": reason, "message": blocked.message, "activity": None}
     # Only an invalid spec counts as observed, so that `decide` still sees any other spec as new.
     seen = generation if reason == "InvalidSpec" else old.observed_generation
     return old.model_copy(update={**changes, "conditions": conditions, "observed_generation": seen})

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from fedoperator.api.activity import Activity
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
@@ -28,10 +29,11 @@ from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
+from fedoperator.rounds import activity, resident_pods
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Event, Plan
-from fedoperator.runtime import gpu_discovery, gpu_sharing
+from fedoperator.runtime import gpu_discovery, gpu_sharing, progress_files
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway import notice_files, site_offers
 from fedoperator.runtime.gateway.gateway_process import GatewayAddress, GatewayProcess
@@ -57,6 +59,8 @@ _DRAIN_SECONDS = 10.0
 """Seconds that the scripts of resident processes get to exit after the training has ended."""
 _LONGEST_PAUSE = timedelta(seconds=30)
 """A run reconciles every second, so after such a pause the machine has slept."""
+_ACTIVITY_INTERVAL = timedelta(seconds=2)
+"""How often the status is written for its progress alone, which other commands read from it."""
 _STRATEGY_REASONS = ("StrategyInvalid", "StrategyFailed")
 EXIT_UNFINISHED = 3
 """Exit code if a training neither succeeds nor fails: it is suspended, or blocked for too long."""
@@ -182,6 +186,8 @@ class Runner:
         self._console = output
         self._rounds: dict[int, FederatedRound] = {}
         self._unannounced: dict[int, Event] = {}
+        self._activity: Activity | None = None
+        """Newer than that in the status, and with all tasks."""
         self._deleted_before = 0
         """Number of the round before which all FederatedRounds are deleted."""
         self._blocked_since: float | None = None
@@ -207,7 +213,10 @@ class Runner:
             self._training = self.apply_edits(self._suspension.update(self._training))
             plan = self._decide()
             changed |= self._commit(plan)
-            self._console.refresh(self._training, self._get_round(self._training.status.round))
+            status = self._training.status.replace(activity=self._activity)
+            self._console.refresh(
+                self._training.replace(status=status), self._get_round(status.round)
+            )
             self._tracker.forward_output()
             if changed:
                 signals.wait(_BUSY_INTERVAL)
@@ -268,7 +277,13 @@ class Runner:
             self._watching_since = now
         self._decided_at = now
         observed = replace(self._executor.observe(), watching_since=self._watching_since)
-        return decide(training, known, observed, now)
+        plan = decide(training, known, observed, now)
+        latest = activity.list_latest(known, plan.rounds)
+        workloads = resident_pods.merge_reports(observed)
+        reported = progress_files.read_all(self._run_dir, latest, workloads)
+        self._activity = activity.build(training.replace(status=plan.status), latest, reported, now)
+        status = activity.merge(training.status, plan.status, self._activity, _ACTIVITY_INTERVAL)
+        return replace(plan, status=status)
 
     def _get_round(self, number: int) -> FederatedRound | None:
         if number not in self._rounds:

@@ -505,6 +505,10 @@ def _container_env(workload: Workload) -> list[Object]:
         service = f"{workload.service}.{training.namespace}.svc"
         own["PET_MASTER_ADDR"] = f"{workload.name}-0.{service}"
         own["PET_MASTER_PORT"] = str(RENDEZVOUS_PORT)
+        if workload.ledger is not None:
+            own[contract.PROGRESS_ENV] = f"{contract.MOUNT}/updates/{workload.key.participant}"
+        elif workload.serves_progress:
+            own[contract.PROGRESS_ENV] = str(contract.PROGRESS_PORT)
         # Some clusters advertise shares of one GPU as nvidia.com/gpu. A pod with several of them
         # may see a single device, which is enough if it has a single rank.
         if gpus := min(count_gpus(workload.trainer), workload.processes_per_node):

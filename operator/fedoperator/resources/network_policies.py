@@ -66,6 +66,8 @@ def build_policies(
         found.append(_allow_model_fetch(training))
     elif workload.trainer is not None and workload.nodes > 1:
         found.append(_allow_participant_peers(training, workload.key.participant))
+    if workload.serves_progress:
+        found.append(_allow_progress_polls(training, operator_namespace))
     return found
 
 
@@ -128,10 +130,19 @@ def _allow_participant_peers(training: Training, participant: str) -> Object:
     )
 
 
-def _allow_hub_ingress(training: Training, operator_namespace: str) -> Object:
+def _select_operator(operator_namespace: str) -> Object:
     namespace = {"matchLabels": {"kubernetes.io/metadata.name": operator_namespace}}
-    operator = {"namespaceSelector": namespace, "podSelector": {"matchLabels": OPERATOR_LABELS}}
-    clients = [{"podSelector": _participant_pods(training)}, operator]
+    return {"namespaceSelector": namespace, "podSelector": {"matchLabels": OPERATOR_LABELS}}
+
+
+def _allow_progress_polls(training: Training, operator_namespace: str) -> Object:
+    ports = [{"protocol": "TCP", "port": port} for port in (contract.PROGRESS_PORT, _ISTIO_TUNNEL)]
+    rule = {"from": [_select_operator(operator_namespace)], "ports": ports}
+    return _policy(training, "progress", _participant_pods(training), ingress=[rule])
+
+
+def _allow_hub_ingress(training: Training, operator_namespace: str) -> Object:
+    clients = [{"podSelector": _participant_pods(training)}, _select_operator(operator_namespace)]
     return _policy(
         training, "hub", _hub_pods(training), ingress=[{"from": clients, "ports": _HUB_PORTS}]
     )
@@ -144,8 +155,10 @@ def _allow_hub_egress(training: Training) -> Object:
     )
 
 
-_HUB_PORTS = [{"protocol": "TCP", "port": port} for port in (contract.HUB_PORT, 15008)]
-"""The hub's only port, and the one through which ambient Istio tunnels connections to it."""
+_ISTIO_TUNNEL = 15008
+"""The port through which ambient Istio tunnels all connections to a pod."""
+
+_HUB_PORTS = [{"protocol": "TCP", "port": port} for port in (contract.HUB_PORT, _ISTIO_TUNNEL)]
 
 
 def _training_pods(training: Training, more: Object | None = None) -> Object:

@@ -81,6 +81,15 @@ class Workload:
         return self.key.role.traits.has_scratch
 
     @property
+    def serves_progress(self) -> bool:
+        """Whether pod 0 tells the operator how far it is. With a budget it has nothing to tell, so
+        it gets no port."""
+        task = self.task
+        is_open = isinstance(task, contract.ParticipantTask) and task.budget is None
+        runs_script = self.trainer is not None and self.key.role.traits.runs_script
+        return is_open and runs_script and self.training.spec.budget is None
+
+    @property
     def initializes_recipe(self) -> bool:
         """Whether a recipe makes the initial model, which has no noise and so gets no data."""
         return self.key.role is Role.INIT and RecipeCommand.parse(self.trainer) is not None

@@ -88,6 +88,9 @@ class Machine:
         environment[contract.GRACE_ENV] = f"{grace_period(workload):g}"
         if self.runs_whole_training:
             environment[contract.FLUSH_ENV] = "0"
+            environment[contract.PROGRESS_ENV] = str(self.folder.children / workload.name)
+        elif workload.ledger is not None:
+            environment[contract.PROGRESS_ENV] = f"{root}/updates/{workload.key.participant}"
         if workload.has_scratch and workload.trial_seconds is not None:
             Path(root, TRIAL_SCRATCH).mkdir(exist_ok=True)
             environment[contract.SCRATCH_ENV] = str(Path(root, TRIAL_SCRATCH))

@@ -18,6 +18,7 @@ from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.controller.commit import Committer
 from fedoperator.controller.hub_connections import HubConnections
 from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.controller.progress_polls import ProgressPolls
 from fedoperator.controller.reconcile import Reconciler
 from fedoperator.controller.work_queue import ReconcileResult
 from fedoperator.kube import api_session, errors
@@ -79,6 +80,7 @@ class ControllerHarness:
     namespace: str = field(default_factory=lambda: f"t-{uuid.uuid4().hex[:10]}")
     clock_offset: timedelta = timedelta()
     is_leader: bool = True
+    progress_port: int = 0
     defaults: PodDefaults = field(default_factory=PodDefaults)
     requests: Counter[str] = field(default_factory=Counter)
     attempted: Counter[str] = field(default_factory=Counter)
@@ -108,6 +110,10 @@ class ControllerHarness:
             self.clock,
             defaults=self.defaults,
         )
+        self.woken: list[tuple[str, str]] = []
+        self.progress = ProgressPolls(
+            cluster, self.telemetry, self.woken.append, self.clock, self.progress_port
+        )
         self.reconciler = Reconciler(
             cluster,
             committer,
@@ -116,6 +122,7 @@ class ControllerHarness:
             self.clock,
             controller_image="ctl:1",
             defaults=self.defaults,
+            progress=self.progress,
         )
 
     def clock(self) -> datetime:

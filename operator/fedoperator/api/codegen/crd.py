@@ -24,6 +24,8 @@ _TRAINING_COLUMNS = (
     ("Phase", ".status.phase", "string"),
     ("Round", ".status.progress", "string"),
     ("Participants", ".status.reported", "string"),
+    ("Activity", ".status.activity.summary", "string"),
+    ("Left", ".status.activity.left", "string"),
     ("Metric", ".status.score", "string"),
     ("Epsilon", ".status.epsilon", "string"),
     ("Caveat", ".status.guarantee.caveat", "string"),

@@ -13,6 +13,7 @@ from typing import get_args
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from fedoperator.api.activity import Activity
 from fedoperator.api.round import AggregationStats, FederatedRound, Range, TaskState, TaskStatus
 from fedoperator.api.status import Phase, TrainingStatus
 from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING_METRICS
@@ -37,6 +38,7 @@ class TrainingSnapshot:
     status: TrainingStatus
     rounds: int | None = None
     records: tuple[FederatedRound, ...] = field(default=())
+    activity: Activity | None = None
 
 
 class TrainingCollector(Collector):

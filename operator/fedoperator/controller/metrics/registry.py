@@ -7,10 +7,12 @@ first reconciliation after a restart.
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 
 import prometheus_client
 from prometheus_client.registry import CollectorRegistry
 
+from fedoperator.api.activity import Activity
 from fedoperator.controller.metrics.collector import TrainingCollector, TrainingSnapshot
 from fedoperator.controller.work_queue import Key
 
@@ -83,6 +85,11 @@ class OperatorMetrics:
 
     def set_training(self, key: Key, snapshot: TrainingSnapshot) -> None:
         self._snapshots[key] = snapshot
+
+    def set_activity(self, key: Key, activity: Activity | None) -> None:
+        """Update a training's progress between two reconciliations."""
+        if (known := self._snapshots.get(key)) is not None:
+            self._snapshots[key] = replace(known, activity=activity)
 
     def remove_training(self, key: Key) -> None:
         self._snapshots.pop(key, None)

@@ -1,0 +1,218 @@
+"""Says how far a training's tasks are, and when it will end. `decide` never depends on this."""
+
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
+
+from fedoperator.api.activity import MAX_TASKS, STARTING, Activity, TaskActivity
+from fedoperator.api.base import parse_duration, truncate_time
+from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.status import TrainingStatus
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.rounds.observed import SITE_AWAY, UPLOADING, AttemptKey
+from fedtrain.contract import ProgressRecord, Role, Stage, format_task_id
+
+STATUS_INTERVAL = timedelta(seconds=30)
+"""Shortest time from any write of a status on a cluster to a write for progress alone."""
+
+_NEWEST_WEIGHT = 0.2
+"""Share of the last round in the average duration of a round."""
+
+_AFTER_TRAINING = ("Gathering", "Opening", "Aggregating")
+_LONGEST = 10**9  # seconds; a later end would be no date
+
+Records = Mapping[str, ProgressRecord]
+"""The records of one training by task id, with their times as of now."""
+
+
+def list_latest(*versions: Iterable[FederatedRound]) -> list[FederatedRound]:
+    """The last two rounds in order, each from the last of `versions` that has it."""
+    by_number = {rnd.spec.round: rnd for rounds in versions for rnd in rounds}
+    return [by_number[number] for number in sorted(by_number)[-2:]]
+
+
+def list_running(rounds: Sequence[FederatedRound]) -> Iterator[tuple[AttemptKey, TaskStatus]]:
+    """The tasks that may have a record of progress."""
+    for key, task in _list_live(rounds):
+        if task.state == "Running" and key.participant and key.role.traits.runs_script:
+            yield key, task
+
+
+def format_key(key: AttemptKey) -> str:
+    return format_task_id(key.role, key.round, key.participant, key.attempt)
+
+
+def build(
+    training: Training, rounds: Sequence[FederatedRound], records: Records, now: datetime
+) -> Activity | None:
+    """The activity with all of its tasks, or None if nothing can be running.
+
+    Args:
+        rounds: the last rounds, in order.
+    """
+    status, now = training.status, truncate_time(now)
+    if status.terminal or status.phase == "Suspended" or not rounds:
+        return None
+    if training.spec.budget is not None:  # anything in a record would have bypassed the gate
+        records = {}
+    tasks = [describe_task(k, t, records.get(format_key(k)), now) for k, t in _list_live(rounds)]
+    tasks.sort(key=_rank_slowest)
+    current = rounds[-1]
+    seconds = _average_rounds(status.activity, rounds)
+    round_end = end = None
+    if status.phase != "Blocked" and (began := current.status.started_at) is not None:
+        round_end = _expect_round_end(training.spec, rounds, tasks, seconds, now)
+        if round_end is not None:
+            each = _choose_pace(current, seconds, (round_end - began).total_seconds())
+            later = max(0, training.spec.rounds - current.spec.round) * each
+            end = round_end + timedelta(seconds=min(later, _LONGEST))
+    return Activity.model_construct(
+        updated_at=now,
+        summary=_summarize(tasks[0]) if tasks else "",
+        left="" if end is None else format_left((end - now).total_seconds()),
+        round=current.spec.round,
+        round_seconds=seconds,
+        round_ends_at=round_end and truncate_time(round_end),
+        ends_at=end and truncate_time(end),
+        tasks=tasks,
+    )
+
+
+def merge(
+    stored: TrainingStatus,
+    planned: TrainingStatus,
+    new: Activity | None,
+    interval: timedelta = STATUS_INTERVAL,
+) -> TrainingStatus:
+    """The `planned` status, with the `new` activity if that needs no write of its own or is due."""
+    old = stored.activity
+    new = new and new.replace(tasks=new.tasks[:MAX_TASKS])
+    if new is None or planned.to_dict() != stored.to_dict() or is_due(old, new, interval):
+        return planned.replace(activity=new)
+    return planned
+
+
+def is_due(old: Activity | None, new: Activity, interval: timedelta = STATUS_INTERVAL) -> bool:
+    """Whether the activity is worth a write of its own."""
+    if old is None:
+        return bool(new.tasks)
+    has_news = new.replace(updated_at=old.updated_at, tasks=new.tasks[:MAX_TASKS]) != old
+    return has_news and abs(new.updated_at - old.updated_at) >= interval
+
+
+def format_left(seconds: float) -> str:
+    """A time to wait, as short as kubectl's ages: `40s`, `12m`, `3h5m` or `2d4h`."""
+    if seconds < 90:
+        return f"{max(0, math.ceil(seconds))}s"
+    hours, minutes = divmod(round(seconds / 60), 60)
+    if hours >= 48:
+        return f"{hours // 24}d{hours % 24}h"
+    return f"{hours}h{minutes}m" if hours else f"{minutes}m"
+
+
+def describe_task(
+    key: AttemptKey, task: TaskStatus, record: ProgressRecord | None, now: datetime
+) -> TaskActivity:
+    """A live task, with the figures of its `record`."""
+    bare = TaskActivity(
+        name=key.participant,
+        role=str(key.role),
+        round=key.round,
+        attempt=key.attempt,
+        stage=STARTING if task.state == "Invited" else str(Stage.RUNNING),
+        started_at=task.started_at if task.state == "Running" else None,
+    )
+    if task.state == "Running" and task.reason == UPLOADING:
+        return bare.replace(stage=str(Stage.UPLOADING))
+    if record is None or task.state != "Running" or task.reason == SITE_AWAY:
+        return bare
+
+    def shift(seconds: float) -> datetime:
+        return (now + timedelta(seconds=seconds + 0.5)).replace(microsecond=0)
+
+    left, idle = record.seconds_left, record.seconds_idle
+    return bare.replace(
+        stage=str(record.stage),
+        step=record.step,
+        total=record.total,
+        loss=record.loss,
+        speed=record.speed,
+        unit=record.unit,
+        gpu_memory=record.gpu_memory,
+        ends_at=shift(left) if left else None,  # an end that has passed says nothing
+        advanced_at=None if idle is None else shift(-idle),
+    )
+
+
+def _list_live(rounds: Sequence[FederatedRound]) -> Iterator[tuple[AttemptKey, TaskStatus]]:
+    for rnd in rounds:
+        for role, task in rnd.status.tasks():
+            if task.is_live:
+                yield AttemptKey(role, rnd.spec.round, task.name, task.attempt), task
+
+
+def _rank_slowest(task: TaskActivity) -> tuple[int, bool, float, str]:
+    """Tasks of the newest round come first, and of these, those whose end is unknown or late."""
+    end = math.inf if task.ends_at is None else task.ends_at.timestamp()
+    return -task.round, task.stage == Stage.UPLOADING, -end, task.name
+
+
+def _summarize(task: TaskActivity) -> str:
+    if task.step is None:
+        return task.stage
+    return f"{task.stage} {task.step}" + ("" if task.total is None else f"/{task.total}")
+
+
+def _average_rounds(old: Activity | None, rounds: Sequence[FederatedRound]) -> float | None:
+    """Round 1 includes pulling images and waiting for consents, so round 2 replaces it."""
+    current, known = rounds[-1], None if old is None else old.round_seconds
+    previous = next((r for r in rounds if r.spec.round == current.spec.round - 1 > 0), None)
+    is_counted = known is not None and old is not None and old.round == current.spec.round
+    if is_counted or previous is None:
+        return known
+    began, ended = previous.status.started_at, current.status.started_at
+    if began is None or ended is None:
+        return known
+    took = (ended - began).total_seconds() - previous.status.durations.get("Suspended", 0.0)
+    if known is not None and previous.spec.round > 2:
+        took = known + _NEWEST_WEIGHT * (took - known)
+    return round(max(0.0, took), 3)
+
+
+def _choose_pace(current: FederatedRound, average: float | None, expected: float) -> float:
+    """The seconds of each later round, if the `current` one is `expected` to take so many."""
+    expected -= current.status.durations.get("Suspended", 0.0)
+    return max(0.0, expected) if average is None or current.spec.round <= 2 else average
+
+
+def _expect_round_end(
+    spec: TrainingSpec,
+    rounds: Sequence[FederatedRound],
+    tasks: Sequence[TaskActivity],
+    average: float | None,
+    now: datetime,
+) -> datetime | None:
+    current, number = rounds[-1].status, rounds[-1].spec.round
+    if not number or current.is_over or current.started_at is None:
+        return None
+    own = [task for task in tasks if task.role == Role.TRAIN and task.round == number]
+    ends = [end for task in own if (end := _expect_task_end(spec, task, now)) is not None]
+    if ends and len(ends) == sum(task.is_open for task in current.participants):
+        before = rounds[-2].status.durations if len(rounds) > 1 else {}
+        return max(ends) + timedelta(seconds=sum(before.get(p, 0.0) for p in _AFTER_TRAINING))
+    if average is None:
+        return None
+    end = current.started_at + timedelta(seconds=average + current.durations.get("Suspended", 0.0))
+    # A round that is a little late hardly delays the training. After that, nothing is known.
+    is_overdue = (now - end).total_seconds() > max(average, STATUS_INTERVAL.total_seconds())
+    return None if is_overdue else max([end, now, *ends])
+
+
+def _expect_task_end(spec: TrainingSpec, task: TaskActivity, now: datetime) -> datetime | None:
+    if task.stage == Stage.UPLOADING:
+        return now
+    if task.stage != Stage.TRAINING or task.ends_at is None:
+        return None
+    if spec.quorum.deadline is None or task.started_at is None:
+        return task.ends_at
+    return max(now, min(task.ends_at, task.started_at + parse_duration(spec.quorum.deadline)))
