@@ -778,6 +778,12 @@ spec:
                 required:
                 - metrics
                 type: object
+              liveLoss:
+                type: boolean
+                description: Whether the coordinator may watch the training loss during a round. The
+                  loss still stays at the site with a privacy budget, with sealed updates, and if
+                  `leaves` does not list `loss`. By default, the coordinator sees only steps, speed,
+                  GPU memory and times.
               check:
                 description: The owner's request to try a training once, which `fedtrain site check`
                   writes and removes. It allows no task of the training, and nothing that the trial

@@ -387,7 +387,16 @@ class ConsentSpec(Model):
     leaves: MetricsFilter | None = None
     """Metrics that may leave the site. Default: all metrics that the script reports may leave."""
 
+    live_loss: bool | None = None
+    """Whether the coordinator may watch the training loss during a round. The loss still stays at
+    the site with a privacy budget, with sealed updates, and if `leaves` does not list `loss`. By
+    default, the coordinator sees only steps, speed, GPU memory and times."""
+
     check: CheckRequest | None = None
+
+    @property
+    def allows_live_loss(self) -> bool:
+        return bool(self.live_loss) and (self.leaves is None or "loss" in self.leaves.metrics)
 
     @property
     def allows_counts(self) -> bool:

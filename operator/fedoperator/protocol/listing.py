@@ -4,10 +4,17 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Annotated, Any, Self
 
-from pydantic import AfterValidator, Field, GetPydanticSchema, PlainSerializer, StrictInt
+from pydantic import (
+    AfterValidator,
+    Field,
+    GetPydanticSchema,
+    PlainSerializer,
+    StrictBool,
+    StrictInt,
+)
 
 from fedoperator.protocol.chunks import is_base_file
-from fedoperator.protocol.message import Message, PatchSizes
+from fedoperator.protocol.message import LENIENT, Message, PatchSizes
 from fedoperator.protocol.notices import MAX_FILES, TrainingNotice, parse_notices
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.rounds.observed import Problem
@@ -55,6 +62,7 @@ class Listing(Message):
         trainings: The notices by training uid, unless the gateway is older or cannot read them.
         resident: The uids of the trainings whose scripts may stay running between tasks.
         second_agent: When the gateway refused a second agent with this site's key, if it did.
+        takes_progress: Whether the gateway takes records of progress, which older ones do not.
         rejected: What is wrong with the notices that the agent has dropped.
     """
 
@@ -64,10 +72,12 @@ class Listing(Message):
     trainings: dict[str, TrainingNotice] | None = None
     resident: Annotated[frozenset[str], PlainSerializer(sorted)] = frozenset()
     second_agent: Annotated[str, AfterValidator(lambda text: text[:40])] = ""
+    takes_progress: Annotated[StrictBool, LENIENT] = False
     rejected: Annotated[tuple[str, ...], Field(exclude=True)] = ()
 
     def is_omitted(self, key: str, value: object) -> bool:
-        return value is None or (key in ("requests", "resident", "secondAgent") and not value)
+        optional = ("requests", "resident", "secondAgent", "takesProgress")
+        return value is None or (key in optional and not value)
 
     @classmethod
     def from_document(cls, document: Any, **known: Any) -> Self:

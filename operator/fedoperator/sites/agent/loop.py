@@ -17,7 +17,7 @@ from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import actions, early_requests, observe, retention
+from fedoperator.sites.agent import actions, early_requests, live_progress, observe, retention
 from fedoperator.sites.agent.check.trial import Tools
 from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.model_actions import ModelActions
@@ -83,6 +83,7 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
         step = next_step(state)
         agent.terminal.set_status(name, format_status(name, state, step, command))
         changed |= actions.take_step(agent, name, state, step, decision.consent)
+        live_progress.send_progress(agent, state, decision.consent)
     return changed
 
 
@@ -160,6 +161,7 @@ def _handle_offers(agent: Agent, listing: Listing) -> None:
     """Store the new list of offers, and delete the files and records of all other tasks."""
     finished = {name for name, task in (agent.tasks or {}).items() if task.is_finished}
     agent.cursor, agent.tasks, agent.resident = listing.cursor, listing.tasks, listing.resident
+    agent.takes_progress = listing.takes_progress
     agent.trainings, invalid = listing.trainings, listing.rejected
     agent.terminal.set_status(_NOTICES, f"rejected a notice: {invalid[0]}" if invalid else "")
     agent.terminal.set_status(GATEWAY, f"connected to the gateway as {agent.client.site}")

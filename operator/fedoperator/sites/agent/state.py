@@ -36,6 +36,7 @@ class TaskRecord:
         finishing: The name of the earlier model that the task last began to finish.
         has_fetched: Whether this process has downloaded the task's model or update set.
         repeated: The uid of the workload that was discarded because its output was gone.
+        progress_at: When the task's record of progress was last due, in monotonic seconds.
     """
 
     reported: Progress | None = None
@@ -45,6 +46,7 @@ class TaskRecord:
     finishing: str = ""
     has_fetched: bool = False
     repeated: str | None = None
+    progress_at: float | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -61,6 +63,7 @@ class Agent:
         records: By offer id, like `tasks` and `early`.
         duplicate_error: The gateway's message that the site has another agent, if it does.
         resident: The uids of the trainings whose scripts may stay running between tasks.
+        takes_progress: As in the `Listing`.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
         checks: The owner's trials, which run and clean up tasks of their own.
         swept_at: When the agent started or last looked for unused files, in monotonic seconds.
@@ -81,6 +84,7 @@ class Agent:
     records: dict[str, TaskRecord] = field(default_factory=lambda: defaultdict(TaskRecord))
     duplicate_error: str = ""
     resident: frozenset[str] = frozenset()
+    takes_progress: bool = False
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
     checks: Checks = field(default_factory=Checks)
     swept_at: float = field(default_factory=time.monotonic)

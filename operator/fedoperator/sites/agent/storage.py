@@ -177,6 +177,12 @@ def make_folders(folder: RunDir, offer: Offer) -> None:
         nofollow.make_folder(folder.exchange, path)
 
 
+def progress_path(folder: RunDir, offer: Offer, *, for_owner: bool) -> Path:
+    """The file in which a task's launcher keeps a record of its progress."""
+    name = contract.progress_file(offer.task.role, for_owner=for_owner)
+    return training_folder(folder, offer) / "updates" / offer.task.participant / name
+
+
 def remove_unneeded(
     folder: RunDir,
     offers: Collection[Offer],
@@ -196,6 +202,7 @@ def remove_unneeded(
             path.unlink(missing_ok=True)  # an upload that has just ended deletes its own
     paths = (find(folder, offer) for offer in offers for find in (output_folder, model_folder))
     needed = {path.parent for path in paths if path is not None}
+    needed |= {progress_path(folder, one, for_owner=own) for one in offers for own in (False, True)}
     used = {training_folder(folder, offer) for offer in offers}
     exchange = folder.exchange
     remove_downloads(folder, offers, resumable)

@@ -20,6 +20,7 @@ from fedoperator.runtime.gateway.site_offers import OFFER_FILE, STATE_FILE
 from fedoperator.sites.gateway import events
 from fedoperator.sites.gateway.errors import withdrawn_error
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore
+from fedtrain.contract import ProgressRecord, progress_file
 
 POLL_INTERVAL = 0.2
 """Seconds between checks for files that changed without a call of `notify`."""
@@ -47,6 +48,11 @@ class FileTaskStore(TaskStore):
         except FileNotFoundError as error:
             raise withdrawn_error(task.offer.id) from error
         self._set_task(str(offer), replace(task, progress=progress))
+
+    def keep_record(self, task: SiteTask, record: ProgressRecord) -> None:
+        folder = self._out / "children" / task.offer.workload_name
+        with contextlib.suppress(FileNotFoundError):  # the offer may have been withdrawn
+            write_atomic(folder / progress_file(task.offer.task.role), record.to_json())
 
     def notify(self) -> None:
         """Have `run` refresh now, because an offer has changed."""

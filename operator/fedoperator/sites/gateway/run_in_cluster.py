@@ -15,6 +15,7 @@ from fedoperator.sites.gateway.cluster_notices import ClusterNotices
 from fedoperator.sites.gateway.job_store import JobTaskStore
 from fedoperator.sites.gateway.metrics import GatewayMetrics
 from fedoperator.sites.gateway.server import Gateway
+from fedtrain.contract import PROGRESS_PATH
 
 
 async def serve(options: argparse.Namespace) -> None:
@@ -43,10 +44,16 @@ async def serve(options: argparse.Namespace) -> None:
         watches.extend(await notices.watches())
         await informer.run()
 
+    async def send_progress(request: web.Request) -> web.Response:
+        records = store.list_records(request.match_info["uid"])
+        return web.json_response([record.to_document() for record in records])
+
     statuses = site_status.ClusterWriter(gateway, store)
     application = gateway.build_app()
     application.on_response_prepare.append(metrics.on_response)
-    admin = web.AppRunner(probes.build_app(metrics.render, liveness, readiness), access_log=None)
+    internal = probes.build_app(metrics.render, liveness, readiness)
+    internal.router.add_get(f"{PROGRESS_PATH}/{{uid}}", send_progress)
+    admin = web.AppRunner(internal, access_log=None)
     await admin.setup()
     try:
         await web.TCPSite(admin, host, options.metrics_port).start()

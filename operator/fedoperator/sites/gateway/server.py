@@ -51,6 +51,7 @@ from fedoperator.sites.gateway.transfer_handlers import (
     TransferHandlers,
 )
 from fedoperator.sites.gateway.upload_validation import RECEIPT_LIMIT
+from fedtrain.contract import ProgressRecord, restrict_progress
 
 LONG_POLL_TIMEOUT = 10.0
 """Seconds that a request for offers waits for a change; Envoy cuts it off after 15."""
@@ -93,6 +94,7 @@ class Gateway:
         handlers: dict[Route, Handler] = {
             Route.LISTING: self._handle_list,
             Route.PROGRESS: self._handle_progress,
+            Route.LIVE_PROGRESS: self._handle_live_progress,
             Route.MODEL_FILE: transfer.send_model_file,
             Route.PATCHES: patches.send_list,
             Route.PATCH_FILE: patches.send_file,
@@ -287,6 +289,15 @@ class Gateway:
         await update_progress(self._store, task, progress)
         return web.Response(status=204)
 
+    async def _handle_live_progress(self, request: web.Request, site: str) -> web.StreamResponse:
+        """Keep a task's record for the coordinator, which costs no write to the API server."""
+        read = ProgressRecord.from_document
+        record = await request_body.read_message(request, read, "ProgressInvalid")
+        task = get_task(self._store, site, request.match_info["id"])
+        # This also replaces the task that the record names, so that a site speaks only of its own.
+        self._store.keep_record(task, restrict_progress(record, task.offer.task))
+        return web.Response(status=204)
+
 
 async def _forbid_caching(_: web.Request, response: web.StreamResponse) -> None:
     """A CDN that kept a model would serve it to anybody, without a key."""
@@ -343,7 +354,12 @@ def _build_offer_list(
     # Count tasks whose model is gone too, so that a script stays while its site is not invited.
     resident = frozenset(one.offer.task.uid for one in tasks.values() if one.offer.resident) - idle
     listing = Listing(
-        cursor="", tasks=offers, requests=early, trainings=trainings, resident=resident
+        cursor="",
+        tasks=offers,
+        requests=early,
+        trainings=trainings,
+        resident=resident,
+        takes_progress=bool(offers),
     ).to_document()
     del listing["mark"]
     text = json.dumps(listing, sort_keys=True)

@@ -1,12 +1,17 @@
 """The interface to the tasks of all sites and their progress."""
 
 import asyncio
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.sites.gateway.errors import withdrawn_error
+from fedtrain.contract import ProgressRecord
+
+RECORD_SECONDS = 30.0
+"""How long the gateway hands out a record of progress that its site has not refreshed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +31,8 @@ class TaskStore(ABC):
         """By the path of their file, or the uid of their Job."""
         self._by_site: dict[str, Mapping[str, SiteTask]] = {}
         self._changes: dict[str, asyncio.Event] = {}
+        self._records: dict[str, tuple[ProgressRecord, float]] = {}
+        """By offer id, each with the time of its arrival."""
 
     @abstractmethod
     def site_keys(self) -> Mapping[str, Collection[str]]:
@@ -34,6 +41,15 @@ class TaskStore(ABC):
     @abstractmethod
     async def write_progress(self, task: SiteTask, progress: Progress) -> None:
         """Store the progress of the task. Raises RequestError, such as for a withdrawn task."""
+
+    def keep_record(self, task: SiteTask, record: ProgressRecord) -> None:
+        """Keep how far a task is, until the task is withdrawn."""
+        self._records[task.offer.id] = record, time.monotonic()
+
+    def list_records(self, uid: str) -> list[ProgressRecord]:
+        """The recent records of a training's tasks, as of now."""
+        ages = ((record, time.monotonic() - at) for record, at in self._records.values())
+        return [one.after(age) for one, age in ages if one.uid == uid and age < RECORD_SECONDS]
 
     def tasks_by_site(self) -> Mapping[str, Mapping[str, SiteTask]]:
         """Site → offer id → task. Other threads read a site's tasks, so they are replaced whole."""
@@ -47,6 +63,8 @@ class TaskStore(ABC):
         """Store or remove the task of a file or Job, and wake the long polls of its site."""
         if (old := self._tasks.get(source)) == new:
             return
+        if old is not None and (new is None or new.progress.is_finished):
+            self._records.pop(old.offer.id, None)
         if new is None:
             del self._tasks[source]
         else:
