@@ -20,6 +20,7 @@ from fedoperator.rounds import (
     exchange_setup,
     initial_model,
     job_results,
+    kept_failures,
     model_fetch,
     personalization,
     phases,
@@ -201,6 +202,7 @@ def _jobs_to_delete(
     keys = sorted((job.key for job in observed.workloads), key=lambda key: key.attempt)
     latest = {(key.role, key.round, key.participant): key.attempt for key in keys}
     kept = resident_pods.last_site_tasks(spec, observed.workloads)
+    kept |= kept_failures.select(spec, observed.workloads)
     for job in (job for job in observed.workloads if not job.deleting and job.key not in kept):
         key = job.key
         _, task = live.get(key, (None, None))
