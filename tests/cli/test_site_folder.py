@@ -12,6 +12,7 @@ from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.results.history import Entry, History
+from tests.support.resident_logs import tasks
 from tests.support.sites.offers import NOW, an_offer
 
 UID = an_offer().task.uid
@@ -54,6 +55,9 @@ def test_describe_follows_a_training_from_the_request_to_its_end(out: Path, run)
     assert "Failed:      train in round 3, attempt 1" in said
     assert "\x1b" not in said
     assert "Next step:   fedtrain logs digits.hospital-a" in said
+    text = tasks("train 2", "train 3")
+    (out / "logs" / f"{UID}.digits-train-2-hospital-a-1-resident.log").write_text(text)
+    assert run("logs", "digits.hospital-a", "--out", out, "--failed").startswith(tasks("train 3"))
     history = History(out)
     history.put(UID, Entry(name="digits", phase="Succeeded", round=3))
     history.flush()
@@ -91,6 +95,6 @@ def test_logs_are_those_of_the_last_round_of_the_last_training(out: Path, run) -
         (path := out / "logs" / f"{name}.log").write_text(f"{text}\n")
         os.utime(path, (1000 - age, 1000 - age))
     assert run("logs", out).startswith("second\nthese are the logs of digits")
-    assert run("logs", "digits.hospital-a", "--out", out, "--round=1") == "first\n"
+    assert run("logs", "digits.hospital-a", "--out", out, "--round=1").startswith("first\n")
     assert run("logs", "notes", "--out", out, "--follow") == "train hospital-a: notes\n"
     assert "is not one of hospital-a" in run("logs", out, "--participant=b", code=1)

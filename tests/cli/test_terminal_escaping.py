@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from fedoperator.cli import main
-from fedoperator.cli.commands import logs
+from fedoperator.cli.commands.logs import pods
 from fedoperator.common import escape
 from fedoperator.runtime.run_directory import RunDir
 from tests.support.reports import a_round, a_training, accepted, failed, moment
@@ -111,11 +111,11 @@ def test_printable_text_is_shown_unchanged() -> None:
 
 
 def test_a_pod_with_invalid_labels_is_ignored() -> None:
-    labels = {"fedtrain.dev/role": "train", "fedtrain.dev/round": "2"}
-    assert logs.parse_pod({"metadata": {"name": "good", "labels": labels}}) is not None
+    labels = {"fedtrain.dev/role": "train", "fedtrain.dev/round": "2", "fedtrain.dev/attempt": "1"}
+    assert pods.parse_pod({"metadata": {"name": "good", "labels": labels}}) is not None
     for name in ("round", "attempt"):
         odd = {**labels, f"fedtrain.dev/{name}": "x"}
-        assert logs.parse_pod({"metadata": {"name": "odd", "labels": odd}}) is None
+        assert pods.parse_pod({"metadata": {"name": "odd", "labels": odd}}) is None
 
 
 BOMB = "\n".join(

@@ -4,6 +4,7 @@ pod.
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +12,17 @@ from pathlib import Path
 import pytest
 
 from devcluster import cluster, stack
-from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of, wait_until
+from tests.support.e2e import (
+    NAMES,
+    NAMESPACE,
+    a_federation,
+    a_script,
+    pods,
+    publish_script,
+    reaches,
+    record_of,
+    wait_until,
+)
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
@@ -63,6 +74,31 @@ def test_logs_are_those_of_the_newest_round_and_of_whom_is_asked_for(status: dic
     none = fedtrain("logs", "seen", "--round", 9)
     assert none.returncode == 1
     assert none.stderr.startswith("there are no logs of round 9; rounds with logs: ")
+
+
+def test_logs_find_a_round_of_a_resident_pod_and_a_failure_after_the_end(installed: str) -> None:
+    trouble = (
+        'print("working on", rnd.number); '
+        'assert (rnd.participant, rnd.number) != ("south", 2), "no luck"'
+    )
+    publish_script("unlucky", a_script(trouble))
+    evaluation = {"by": "Participants", "baselines": ["Initial"]}
+    spec = {"pods": "Resident", "rounds": 5, "retries": 0, "evaluation": evaluation}
+    stack.apply(a_federation("unlucky", installed, script="unlucky", **spec))
+    reaches("unlucky", "Succeeded")
+
+    failure = fedtrain("logs", "unlucky", "--failed")
+    assert "its last task was train south in round 2, attempt 1" in failure.stderr
+    assert failure.stderr.startswith("unlucky-evaluate-0-south-1")
+    assert "AssertionError: no luck" in failure.stdout
+    assert re.findall(r"working on \d", failure.stdout) == ["working on 2"]
+
+    third = fedtrain("logs", "unlucky", "--round", 3)
+    assert third.returncode == 0, third.stderr
+    assert sorted(re.findall(r".*working on \d", third.stdout)) == [
+        f"train {name}: working on 3" for name in sorted(NAMES)
+    ]
+    assert third.stdout.count("aggregate: aggregated 3 updates with FedAvg") == 1
 
 
 def test_a_report_describes_its_rounds(status: dict, tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """Commands of `fedtrain` that show a finished run or copy its models."""
 
+import dataclasses
 import fcntl
 import json
 import os
@@ -14,7 +15,8 @@ import yaml
 
 from fedoperator.api.adapters import Adapters
 from fedoperator.cli import main
-from fedoperator.cli.commands import describe, logs
+from fedoperator.cli.commands import describe
+from fedoperator.cli.commands.logs import files as log_files
 from fedoperator.runtime.run_directory import RunDir
 
 pytestmark = pytest.mark.processes
@@ -211,6 +213,6 @@ def test_a_run_and_its_file_ask_for_the_same(out: str, undisturbed: Any, capsys:
 def test_the_name_of_a_log_gives_role_round_and_participant(
     file: str, whose: tuple[Any, ...] | None
 ) -> None:
-    found = logs.parse_file_name(file, "d", ["north", "north-1"])
-    told = found and (found.role, found.round, found.participant, found.attempt)
+    found = log_files.parse_file_name(file, "d", ["north", "north-1"])
+    told = found and dataclasses.astuple(found.task)
     assert told == whose

@@ -11,7 +11,7 @@ import yaml
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main
-from fedoperator.cli.commands import logs
+from fedoperator.cli.commands.logs import files as log_files
 from fedoperator.cli.commands.plan import model_size
 from fedoperator.forecast import dry_run, estimate
 from fedoperator.forecast.estimate import Forecast
@@ -122,9 +122,9 @@ class Finished:
         """Number of pods by role. Each pod has a log, whose name contains the name of the Job."""
         written = sorted(path.name for path in (self.federation.out / "logs").glob("*.log"))
         names = [party.name for party in self.spec.parties]
-        parsed = [logs.parse_file_name(name, "linear", names) for name in written]
+        parsed = [log_files.parse_file_name(name, "linear", names) for name in written]
         assert None not in parsed
-        return Counter(one.role for one in parsed if one is not None)
+        return Counter(str(one.task.role) for one in parsed if one is not None)
 
 
 def _yaml(path: Path) -> Any:

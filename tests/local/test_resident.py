@@ -1,12 +1,14 @@
 """A run with resident processes gives the same models as a run with new processes per round."""
 
 import os
+import re
 import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fedoperator.cli import main
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -79,8 +81,16 @@ def test_an_interrupted_run_continues_when_started_again(federation: Any, undist
     assert federation.digest == undisturbed.digest
 
 
-def test_a_script_that_fails_in_a_later_round_is_reported_with_its_reason(federation: Any) -> None:
-    federation.of({"a": [], "b": ["--raise-in", "2"]}, rounds=3, retries=0, pods="Resident")
+def test_a_script_that_fails_in_a_later_round_is_reported_with_its_reason_and_log(
+    federation: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
+    federation.of(
+        {"a": [], "b": ["--raise-in", "2"]},
+        rounds=5,
+        retries=0,
+        pods="Resident",
+        evaluation={"by": "Participants", "baselines": ["Initial"]},
+    )
     result = federation.run()
     assert result.returncode == 0, result.stderr
     failed = next(p for p in federation.records[2]["status"]["participants"] if p["name"] == "b")
@@ -88,6 +98,22 @@ def test_a_script_that_fails_in_a_later_round_is_reported_with_its_reason(federa
     assert "ValueError: no luck in round 2" in failed["message"]
     again = next(p for p in federation.records[3]["status"]["participants"] if p["name"] == "b")
     assert again["state"] == "Accepted"
+
+    def show(command: str, *words: str) -> str:
+        assert main.main([command, str(federation.out), *words]) == 0
+        return "".join(capsys.readouterr())
+
+    assert f"fedtrain logs {federation.out} --failed" in show("describe")
+    failure = show("logs", "--failed")
+    assert "ValueError: no luck in round 2" in failure
+    assert "linear-evaluate-0-b-1.log failed; its last task was train b in round 2" in failure
+    marks = re.compile("^(.*)fedtrain: === (.*) ===$", re.MULTILINE)
+    assert marks.findall(failure) == [("", "train, round 2, attempt 1")]
+    assert marks.findall(show("logs", "--role=train", "--round=3")) == [
+        (f"train {name}: ", "train, round 3, attempt 1") for name in "ab"
+    ]
+    aggregation = show("logs", "--role=aggregate", "--round=2")
+    assert re.findall(r"aggregated \d updates", aggregation) == ["aggregated 1 updates"]
 
 
 @for_release  # tests/e2e/test_digits.py also compares resident processes with new processes

@@ -3,9 +3,12 @@
 import argparse
 import os
 import shlex
+from collections.abc import Sequence
 
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.client import training_reader
+from fedoperator.rounds.observed import Failure
 
 
 def format_cluster_flags(options: argparse.Namespace) -> str:
@@ -25,3 +28,15 @@ def format_export(training: Training, name: str, flags: str) -> str:
     needs_base = spec.adapters is not None or (spec.recipe and spec.recipe.freeze_base)
     has_folder = spec.model.base is not None and spec.model.hub is None
     return command + (" --base FOLDER" if is_local and needs_base and has_folder else "")
+
+
+def format_failure_logs(
+    training: Training, records: Sequence[FederatedRound], name: str, flags: str
+) -> str:
+    """The command that shows the logs of failures, or "" if no task has left one here."""
+    tasks = [task for record in records for _, task in record.status.tasks()]
+    tasks += [one for record in records if (one := record.status.aggregation) is not None]
+    here = (task for task in tasks if training.spec.site_for(task.name) is None)
+    if not any(task.failures or task.failure not in ("", Failure.FREE) for task in here):
+        return ""
+    return f"fedtrain logs {shlex.quote(name)}{flags} --failed"

@@ -113,7 +113,7 @@ def _describe_consent(site: Site, consent: Consent) -> _Fields:
         remedy = "fix the problem above, or run " if blockers else ""
         yield "Next step", f"{remedy}fedtrain consent {consent.name} {site.flags}"
     elif failures:
-        yield "Next step", f"fedtrain logs {consent.name} {site.flags}"
+        yield "Next step", f"fedtrain logs {consent.name} {site.flags} --failed"
 
 
 def describe_answer(consent: Consent) -> tuple[str, bool]:

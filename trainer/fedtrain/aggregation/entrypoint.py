@@ -31,6 +31,7 @@ from fedtrain.contract import (
     Exit,
     FetchTask,
     ImportTask,
+    LogMark,
     Message,
     PrepareTask,
     Role,
@@ -57,6 +58,8 @@ def main() -> int:
     if code is Exit.OK and os.environ.get(HUB_ENV):
         from fedtrain.hub import server
 
+        first = decode_task(os.environ[TASK_ENV])
+        print(LogMark(first.role, first.round, first.attempt).format(), file=sys.stderr, flush=True)
         load_kernel()  # once, instead of in the child process of every aggregation
         code, message = _catch_errors(lambda: server.run_hub(os.environ, message, try_task))
     signal.signal(signal.SIGTERM, signal.SIG_IGN)

@@ -6,11 +6,13 @@ That way a crash loses only one aggregation, and all of its memory is freed when
 import asyncio
 import json
 import os
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from fedtrain.common import fork
-from fedtrain.contract import Exit, Message
+from fedtrain.contract import Exit, LogMark, Message, parse_task_id
+from fedtrain.log import log
 
 RunTask = Callable[[str], tuple[Exit, Message]]
 """Runs an encoded task and returns its exit code and termination message."""
@@ -53,6 +55,7 @@ class AggregatorWorker:
             return
         self._running = next(iter(self._waiting))
         task = self._waiting.pop(self._running)
+        _log_mark(self._running)
         self._on_report(self._running, {"state": "Ready", "result": None})
         self._child = child = fork.Child(
             lambda: json.dumps(build_report(*self._run_task(task))).encode(), close_fds=True
@@ -71,5 +74,13 @@ class AggregatorWorker:
         except ValueError:
             message = f"the aggregator's process exited with code {code} and left no result"
             report = build_report(Exit.TRY_AGAIN, Message(reason="AggregatorDied", message=message))
+        if report["state"] == "Failed":
+            log(f"{report['reason']}: {report['message']}")
+            _log_mark(name, failed=True)
         self._on_report(name, report)
         self._start_next()
+
+
+def _log_mark(task_id: str, *, failed: bool = False) -> None:
+    role, number, _, attempt = parse_task_id(task_id)
+    print(LogMark(role, number, attempt, failed).format(), file=sys.stderr, flush=True)

@@ -1,9 +1,10 @@
 """The tasks that a process does one after the other, and its reports to the hub."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from fedtrain.contract import ParticipantTask, Role, parse_result, task_id
+from fedtrain.contract import LogMark, ParticipantTask, Role, parse_result, task_id
 from fedtrain.distributed.collective import Ranks
 from fedtrain.hub import resident_client
 from fedtrain.supervisor import outcome, roster_report
@@ -32,6 +33,7 @@ class TaskSource:
     def tasks(self) -> Iterator[ParticipantTask]:
         task: ParticipantTask | None = self._first
         while task is not None:
+            _mark_log(task)
             if self._hub is not None and self._ranks.rank == 0:
                 self._hub.report_ready(task)
             yield task
@@ -61,6 +63,16 @@ class TaskSource:
             if self._received is not None and _supersedes(task, self._received):
                 self._done.add(task_id(self._received))
         return task
+
+
+def _mark_log(task: ParticipantTask) -> None:
+    """Mark the beginning of a task in each node's log.
+
+    The mark goes to standard output, because the launcher relays standard error, which the script's
+    first `print` could therefore overtake, and quotes its last line as the cause of a failure.
+    """
+    if os.environ.get("LOCAL_RANK", "0") == "0":
+        print(LogMark(task.role, task.round, task.attempt).format(), flush=True)
 
 
 def _supersedes(task: ParticipantTask, other: ParticipantTask) -> bool:

@@ -21,6 +21,7 @@ from fedtrain.contract import (
     SCRATCH_ENV,
     TASK_ENV,
     Exit,
+    LogMark,
     Message,
     ParticipantTask,
     Role,
@@ -77,6 +78,7 @@ def _serve(first: ParticipantTask, root: Path) -> str:
     assert hub is not None, "the caller has found its address"
 
     def run(task: ParticipantTask) -> str:
+        print(LogMark(task.role, task.round, task.attempt).format(), file=sys.stderr, flush=True)
         hub.report_ready(task)
         receipt = _run_task(task, root)
         hub.report_done(task, parse_result(Role.OPEN, receipt))

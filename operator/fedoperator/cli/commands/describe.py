@@ -173,6 +173,7 @@ def summarize(
         *(_describe_budget(training, records[-1]) if records else ()),
         *_describe_sealing(training),
         *_describe_problems(training.status, records),
+        ("Failure log", hints.format_failure_logs(training, records, name, flags)),
     ]
     for step in next_steps.decide(training, records, sites, is_active=not interrupted):
         how = _suggest_command(step.action, training, records, name, flags)
