@@ -61,6 +61,8 @@ def train(folder, recipe, fields):
     (folder / "federation.yaml").write_text(yaml.safe_dump(document))
     claims = [f"--claim={name}={folder / name}" for name in ("base", "a", "b")]
     fedtrain("run", folder / "federation.yaml", "--out", folder / "out", *claims)
+    logs = "".join(path.read_text() for path in (folder / "out" / "logs").iterdir())
+    assert "nanobind" not in logs, "Triton reports objects that are still frozen at exit as leaks"
     return tests, yaml.safe_load((folder / "out" / "status.yaml").read_text())["metrics"]
 
 
