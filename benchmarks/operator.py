@@ -5,6 +5,7 @@ python -m benchmarks.operator --only one --print
 """
 
 import argparse
+import contextlib
 import datetime
 import json
 import shutil
@@ -12,15 +13,16 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks import page
 from benchmarks.federations import watching
 from benchmarks.operated import figures, process
 from benchmarks.operated.audit import Request
+from benchmarks.operated.played_progress import PlayedSites, play_pods
 from benchmarks.operated.process import Operator, operator
-from benchmarks.operated.world import NAMESPACE, World, a_training, world
+from benchmarks.operated.world import NAMESPACE, Object, World, a_training, claim, world
 from benchmarks.page import Row
 
 KIB, MIB = 2**10, 2**20
@@ -120,6 +122,63 @@ def restart(folder: Path, root: Path, trainings: int = 100, participants: int = 
                 ("processor time until all trainings were reconciled", "", f"{used:.1f} s"),
                 _memory(after),
             ]
+
+
+def progress(folder: Path, root: Path, each: int = 10, seconds: float = 150) -> list[Row]:
+    """Run three kinds of trainings with five pods: long ones with five sites, whose pods and sites
+    all report progress; the same without progress; and short ones with progress."""
+    sites = [f"site-{number}" for number in range(5)]
+    documents = []
+    for number in range(3 * each):
+        is_short, name = number >= 2 * each, f"fed{number:03}"
+        lasts = 15 if is_short else 3600
+        documents.append(a_training(name, 5, rounds=1, least=lasts, most=lasts))
+        if not is_short:
+            spec = documents[-1]["spec"]
+            spec["participants"] += [{"name": site, "site": site} for site in sites]
+            spec["trainer"]["image"] = f"registry.example.com/digits@sha256:{'a' * 64}"
+            spec["exchange"] = {"claimName": "fedtrain-sites"}
+    log = folder / "operator.log"
+    with world(folder) as w, operator(w.cluster.kubeconfig, log, root) as running:
+        w.create(claim("fedtrain-sites"))
+        with contextlib.closing(PlayedSites(w, folder, sites)) as played:
+            w.create(documents)
+            made = json.loads(w.raw("federatedtrainings"))["items"]
+            talking, silent, short = made[:each], made[each : 2 * each], made[2 * each :]
+            with play_pods(talking + short):
+                watching.until(lambda: w.phases().count("Succeeded") == each, 600, "short rounds")
+                played.work(talking + silent, talking, seconds)
+            now = json.loads(w.raw("federatedtrainings"))["items"][:each]
+            requests = w.requests()
+        tasks = [task for one in now for task in one["status"]["activity"]["tasks"]]
+        extra = figures.list_progress_writes(requests)
+
+        def count(kind: Sequence[Object], found: Iterable[Request]) -> int:
+            names = {one["metadata"]["name"] for one in kind}
+            return sum(r.training in names for r in found)
+
+        gateway = [r for r in figures.writes(requests) if r.resource == "jobs/status"]
+        alone = [r for r, _ in extra]
+        return [
+            (
+                "tasks whose step is in the status",
+                str(10 * each),
+                str(sum("step" in task for task in tasks)),
+            ),
+            (
+                f"shortest time from a status write to one for progress alone ({len(extra)})",
+                "30 s",
+                f"{min(gap for _, gap in extra):.1f} s",
+            ),
+            ("writes for progress alone in rounds of 15 s", "0", str(count(short, alone))),
+            ("the same in long rounds without progress", "0", str(count(silent, alone))),
+            (
+                f"the gateway's writes to Jobs, with {played.sent} records and with none",
+                "equal",
+                f"{count(talking, gateway)} and {count(silent, gateway)}",
+            ),
+            *_costs(w, running),
+        ]
 
 
 def _sizes(w: World, rounds: int) -> list[Row]:
@@ -249,6 +308,7 @@ SCENARIOS: dict[str, tuple[str, Callable[[Path, Path], list[Row]]]] = {
     "many": ("100 trainings of 10 participants, two rounds of a minute to one and a half", many),
     "calm": ("100 trainings of 10 participants, one round of one to three minutes", calm),
     "restart": ("A restart with 5,000 children", restart),
+    "progress": ("30 trainings, of which 20 report their progress", progress),
 }
 
 

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -17,10 +17,13 @@ POLICY: dict[str, Any] = {
     "rules": [
         {
             # For changes of a Job's status, log the request's body, which says whether the Job has
-            # ended.
+            # ended. That of a training says whether only its progress has changed.
             "level": "Request",
             "verbs": ["update", "patch"],
-            "resources": [{"group": "batch", "resources": ["jobs/status"]}],
+            "resources": [
+                {"group": "batch", "resources": ["jobs/status"]},
+                {"group": "fedtrain.dev", "resources": ["federatedtrainings/status"]},
+            ],
         },
         {
             "level": "Metadata",
@@ -46,7 +49,7 @@ class Request:
     """A request to the API server. at, until: the times at which the API server received and
     answered the request, in seconds since the epoch.
 
-    ends: whether this request reported that a Job has ended.
+    ends: whether this request reported that a Job has ended. status: the status that it wrote.
     """
 
     agent: str
@@ -59,6 +62,7 @@ class Request:
     at: float
     until: float
     ends: bool = False
+    status: dict[str, Any] = field(default_factory=dict)
 
     @property
     def by_operator(self) -> bool:
@@ -113,7 +117,9 @@ def _read(log: Path) -> Iterator[Request]:
                 code=(event.get("responseStatus") or {}).get("code", 0),
                 at=_seconds(event["requestReceivedTimestamp"]),
                 until=_seconds(event["stageTimestamp"]),
-                ends=any(c["type"] in _OVER and c["status"] == "True" for c in conditions),
+                ends=resource == "jobs/status"
+                and any(c["type"] in _OVER and c["status"] == "True" for c in conditions),
+                status=body.get("status") or {},
             )
 
 

@@ -26,6 +26,18 @@ def writes(requests: Sequence[Request]) -> list[Request]:
     return [r for r in requests if r.by_operator and r.writes and r.resource != LEASES]
 
 
+def list_progress_writes(requests: Sequence[Request]) -> list[tuple[Request, float]]:
+    """The writes of a training's status that changed only its progress, each with the seconds since
+    the write before."""
+    found, last = [], dict[str, Request]()
+    for r in writes(requests):
+        if r.resource == "federatedtrainings/status" and r.code < 400:
+            before, last[r.name] = last.get(r.name), r
+            if before and {**before.status, "activity": None} == {**r.status, "activity": None}:
+                found.append((r, r.at - before.at))
+    return found
+
+
 def reactions(requests: Sequence[Request]) -> list[float]:
     """For each Job, the seconds from its end to the operator's first write that can take this end
     into account.

@@ -6,6 +6,7 @@ their container. Pods of other roles run for half a second. All pods succeed and
 termination messages of a real training.
 """
 
+import re
 from typing import Any
 
 Object = dict[str, Any]
@@ -33,7 +34,11 @@ conditions:
 - {type: {{ . }}, status: "True", lastTransitionTime: {{ Now | Quote }}}
 {{ end }}
 phase: Running
-podIP: 127.0.0.1
+{{ $t := index .metadata.labels "fedtrain.dev/training" | default "" }}
+{{ $p := index .metadata.labels "fedtrain.dev/participant" | default "" }}
+{{ $t = regexReplaceAll "[^0-9]" $t "" | atoi }}
+{{ $p = regexReplaceAll "[^0-9]" $p "" | atoi }}
+podIP: 127.{{ add1 $t }}.{{ div $p 250 }}.{{ mod $p 250 | add1 }}
 startTime: {{ Now | Quote }}
 """
 
@@ -43,6 +48,13 @@ conditions:
 - {type: Ready, status: "False", reason: PodCompleted, lastTransitionTime: {{ Now | Quote }}}
 phase: Succeeded
 """
+
+
+def locate_pod(training: str, participant: str) -> str:
+    """The address that `_RUNNING` gives a pod. It is on this machine, because the operator asks it
+    for progress."""
+    first, second = (int(re.sub("[^0-9]", "", name) or 0) for name in (training, participant))
+    return f"127.{first + 1}.{second // 250}.{second % 250 + 1}"
 
 
 def _message() -> str:
