@@ -11,6 +11,7 @@ from fedtrain import rounds
 from fedtrain.contract import ParticipantTask
 from fedtrain.files.tensorfile import TensorFile
 from tests.support.participant.exchange import Federation
+from tests.support.participant.progress import watch_progress
 from tests.support.privacy.hospital import Hospital, records, small_model
 
 pytestmark = pytest.mark.gpu
@@ -131,3 +132,20 @@ def test_private_steps_are_charged_and_get_new_noise_in_each_attempt(
     for attempt in (1, 2):
         assert hospital.train(1, attempt, body=train, steps=2, microbatch=microbatch)["epsilon"] > 0
     assert not np.allclose(hospital.update(1, 1)["0.weight"], hospital.update(1, 2)["0.weight"])
+
+
+def test_the_progress_shows_the_peak_memory_of_the_gpu(federation, tmp_path, monkeypatch) -> None:
+    model = a_model("cuda")
+    federation.begin(model)
+    seen = watch_progress(monkeypatch, tmp_path)
+    federation.perform(federation.exchange.train())
+    for rnd in rounds(model):
+        torch.cuda.reset_peak_memory_stats()
+        loss = take_step(model, torch.optim.SGD(model.parameters(), lr=0.1))
+        rnd.report(1, 2, loss=loss)
+        before = seen[-1].gpu_memory
+        torch.empty(before + 2**26, dtype=torch.uint8, device="cuda")
+        rnd.report(2, 2, loss=loss)
+        assert seen[-1].gpu_memory == torch.cuda.max_memory_reserved() >= before + 2**26
+        assert seen[-1].loss == pytest.approx(loss.item(), rel=1e-3)
+        rnd.submit(samples=16)

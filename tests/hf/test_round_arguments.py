@@ -12,6 +12,7 @@ from fedtrain import hf  # noqa: E402
 from fedtrain.errors import ContractError  # noqa: E402
 from fedtrain.files.tensorfile import TensorFile  # noqa: E402
 from fedtrain.participant import loop  # noqa: E402
+from tests.support.participant.progress import watch_progress  # noqa: E402
 
 pytestmark = pytest.mark.thorough
 
@@ -198,3 +199,16 @@ def test_changes_that_a_script_applies_or_reads_itself_keep_working(train):
     np.testing.assert_array_equal(train(None, changes=rebuild), train(None, {"optim": "sgd"}))
     longer = train(None, changes={"max_steps": 5})
     np.testing.assert_array_equal(longer, train(None, {"max_steps": 5}))
+
+
+@pytest.mark.parametrize("every", [None, 3])
+def test_a_trainer_reports_each_step_of_a_round_with_its_loss(
+    train, federation, tmp_path, monkeypatch, every
+):
+    seen = watch_progress(monkeypatch, tmp_path)
+    train(every, {"gradient_accumulation_steps": 2})
+    steps = [record for record in seen if record.step and record.task == "train/2/north/1"]
+    assert [(one.step, one.total) for one in steps] == [(1, 3), (2, 3), (3, 3)]
+    assert steps[-1].unit == "Records"
+    receipt = federation.exchange.receipt(federation.exchange.train(round=2))
+    assert steps[-1].loss == pytest.approx(receipt.metrics["loss"], rel=1e-3)

@@ -15,6 +15,7 @@ from fedtrain.errors import ContractError
 from fedtrain.privacy import budget, ledger
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training.batches import pad_records
+from tests.support.participant.progress import watch_progress
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import watch_steps
 from tests.support.recipes.sft import RECORDS, Site, a_model, distance
@@ -100,3 +101,15 @@ def test_a_process_with_a_budget_refuses_a_later_task_without_one(site):
     with pytest.raises(ContractError, match="budget"):
         site.run(make_private(site.task(steps=1)), plain := site.task(2, steps=1))
     assert not (site.exchange.root / plain.output / "update.safetensors").exists()
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_a_round_reports_its_progress_by_itself(site, tmp_path, private):
+    seen, task = watch_progress(site.patch, tmp_path), site.task(steps=4)
+    site.run(make_private(task) if private else task)
+    stages = list(dict.fromkeys(record.stage for record in seen))
+    assert stages == ["Loading", "Training", "ReadingData", "Uploading"]
+    last = [record for record in seen if record.stage == "Training"][-1]
+    assert (last.step, last.total, last.unit) == (4, 4, "Records" if private else "Tokens")
+    if not private:
+        assert last.loss == pytest.approx(site.exchange.receipt(task).metrics["loss"], rel=1e-3)
