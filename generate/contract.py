@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, get_type_hints, is_typeddict
 
 from fedtrain import contract
-from fedtrain.contract import digests, env, hub, paths, results
+from fedtrain.contract import digests, env, hub, paths, progress, results
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
 INTRODUCTION = f"""{FRONT_MATTER}
@@ -41,7 +41,8 @@ def files() -> dict[str, str]:
 
 
 def page() -> str:
-    source = "\n".join(map(inspect.getsource, (contract, env, hub, paths, digests, results)))
+    modules = contract, env, hub, progress, paths, digests, results
+    source = "\n".join(map(inspect.getsource, modules))
     docs = dict(_constants(ast.parse(source)))
     environment = [
         [code(getattr(contract, name)), cell(text)]
@@ -73,6 +74,8 @@ def page() -> str:
             *map(_type_section, TASKS),
             "## Receipt\n\nA task writes `receipt.json` next to the files that it describes.\n",
             _type_section(contract.Receipt),
+            "## Progress\n\nThe launcher publishes this as JSON; see `FEDTRAIN_PROGRESS`.\n",
+            _type_section(contract.ProgressRecord),
             "## Termination message\n\n"
             f"A task writes at most {contract.MESSAGE_LIMIT} bytes of JSON "
             "to `/dev/termination-log`.\n",

@@ -15,8 +15,10 @@ from fedtrain.contract.roles import Role
 from fedtrain.contract.tasks import ParticipantTask, format_task_id, parse_task_id, task_id
 
 PROGRESS_PORT = 7449
+"""Port on which a participant's first pod serves its record of progress over HTTP."""
+
 PROGRESS_PATH = "/progress"
-"""Where a participant's first pod serves its record over HTTP."""
+"""Path at which the operator asks for it."""
 
 PROGRESS_LIMIT = 1024
 """Longest record, in bytes."""
@@ -46,9 +48,10 @@ class ProgressRecord:
 
     Attributes:
         uid, task: the training's UID and the `task_id`.
+        stage: Loading, ReadingData, Training, Evaluating, Uploading or Running.
         step, total: optimizer steps in the stage TRAINING, and records in other stages.
         loss: the mean training loss of the last few steps.
-        speed, unit: so many of `SPEED_UNITS` a second, over all ranks.
+        speed, unit: so many Tokens, Records or Steps a second, over all ranks.
         gpu_memory: the most bytes that the first rank's process has reserved on its GPU.
         seconds_left: until the stage is expected to end.
         seconds_idle: since the task last advanced.
