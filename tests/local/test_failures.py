@@ -76,6 +76,20 @@ def test_an_initial_model_that_always_fails_ends_the_run_after_its_retries(
     assert result.stderr.count("participant a: ModuleNotFoundError: No module named 'nowhere'") == 2
 
 
+def test_a_blocked_run_does_not_give_up_during_an_attempt(federation: Any) -> None:
+    script = federation.of({"a": []}, rounds=1, retries=1).folder / "train.py"
+    fails_once = """
+import json, os, time
+if (task := json.loads(os.environ["FEDTRAIN_TASK"]))["role"] == "init":
+    assert task["attempt"] > 1
+    time.sleep(4)
+"""
+    script.write_text(fails_once + script.read_text())
+    result = federation.run("--give-up-after", "4s")
+    assert result.returncode == 0, result.stderr
+    assert "AssertionError" in result.stderr
+
+
 def test_a_checkpoint_that_cannot_be_read_ends_the_run_at_once(
     federation: Any, three: Three
 ) -> None:

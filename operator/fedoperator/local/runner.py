@@ -29,7 +29,7 @@ from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
-from fedoperator.rounds import activity, resident_pods
+from fedoperator.rounds import activity, resident_pods, training_status
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Event, Plan
@@ -368,8 +368,11 @@ class Runner:
             return EXIT_UNFINISHED
         if status.phase == "Blocked" and self._blocked_since is None:
             self._blocked_since = time.monotonic()
-        # Retries leave the phase Blocked for a while, so only a new global model resets the timer.
+        # Participants' retries unblock it for a while, so only a new model resets the timer.
         if self._blocked_since is None or status.phase != "Blocked":
+            return None
+        current = self._get_round(status.round)
+        if current is not None and training_status.is_trying_again(current.status):
             return None
         is_stuck = self._is_refused() or (self._has_tried and self._is_unrecoverable())
         unrecoverable = is_stuck and not self._is_listening

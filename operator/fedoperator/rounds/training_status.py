@@ -36,6 +36,7 @@ from fedoperator.rounds.observed import (
     SITE_AWAY,
     UPLOAD_FAILING,
     AttemptKey,
+    Failure,
     Problem,
 )
 from fedoperator.rounds.quorum import QuorumState
@@ -44,6 +45,8 @@ from fedtrain.contract import Role
 
 _TRANSIENT = frozenset({"Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"})
 """Reasons of failures that rarely recur in the next attempt, and so do not block a training."""
+
+_HARMLESS = frozenset({"", DOWNLOADING, *_TRANSIENT})
 
 _WAITING_FOR_CAPACITY = frozenset({"Queued", "Unschedulable", "FailedCreate"})
 """Reasons of pods that wait for resources, which other pods may free when they end."""
@@ -318,7 +321,8 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
     the round is also blocked if only tasks that cannot start are left."""
     training, current = context.training, rounds[max(rounds)].status
     quorum_, resident = training.spec.quorum, training.spec.pods == "Resident"
-    prepare = None if context.prepared and not resident else _find_stuck_preparation(rounds)
+    is_prepared = context.prepared and not resident
+    prepare = None if is_prepared else _find_stuck_preparation(training, rounds)
     groups: dict[Role, list[TaskStatus]] = {}
     # A round waits for the evaluation of the previous round only after it is over itself.
     for rnd in rounds.values() if current.is_over else [rounds[max(rounds)]]:
@@ -327,7 +331,7 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
             waits = task.state == "Invited" and key not in context.workloads
             if role is not Role.PREPARE:
                 task = prepare if prepare is not None and waits else task
-                groups.setdefault(role, []).append(task)
+                groups.setdefault(role, []).append(_recall_failure(training, role, task))
     idle = not any(task.is_open for tasks in groups.values() for task in tasks)
     if prepare is not None and (resident or idle):
         return Problem(reason=prepare.reason, message=_describe_task(prepare)), True
@@ -360,10 +364,37 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
     return initial_model.describe_turn(training.spec, current.init) or _NO_PROBLEM, False
 
 
-def _find_stuck_preparation(rounds: Rounds) -> TaskStatus | None:
+def _find_stuck_preparation(training: Training, rounds: Rounds) -> TaskStatus | None:
     """The task `prepare`, if it cannot start or keeps failing."""
-    tasks = (rnd.status.prepare for rnd in rounds.values())
-    return next((t for t in tasks if t is not None and _is_stuck(Role.PREPARE, t)), None)
+    found = (rnd.status.prepare for rnd in rounds.values())
+    tasks = (_recall_failure(training, Role.PREPARE, task) for task in found if task is not None)
+    return next((task for task in tasks if _is_stuck(Role.PREPARE, task)), None)
+
+
+def is_trying_again(status: RoundStatus) -> bool:
+    """Whether a task that the round cannot do without is under way again after a failure."""
+    return any(_is_repeated(role, task) for role, task in status.tasks())
+
+
+def _is_repeated(role: Role, task: TaskStatus) -> bool:
+    has_failed = bool(task.last_failure) and task.failure not in ("", Failure.VERDICTS)
+    return role.traits.holds_round and task.is_live and has_failed and not _is_stuck(role, task)
+
+
+def _recall_failure(training: Training, role: Role, task: TaskStatus) -> TaskStatus:
+    """A repeated task as it last failed, so that a blocked training stays so until it succeeds."""
+    if training.status.phase != "Blocked" or not _is_repeated(role, task):
+        return task
+    name, cause = task.name, task.last_failure
+    if role is Role.INIT and initial_model.takes_turns(training.spec):
+        if task.attempt <= len(training.spec.participants):  # this one has not been asked before
+            return task
+        if (parts := cause.partition(": "))[0] in training.spec.by_name:
+            name, _, cause = parts
+    reason, has_reason, message = cause.partition(": ")
+    if not has_reason or reason in _HARMLESS:
+        return task
+    return task.with_state("Retrying", reason, f"{message or reason} (trying again)", name=name)
 
 
 def _is_stuck(role: Role, task: TaskStatus) -> bool:
@@ -372,8 +403,7 @@ def _is_stuck(role: Role, task: TaskStatus) -> bool:
         return task.reason in _CANNOT_FINISH
     if task.state == "Retrying" and not role.traits.holds_round and task.failure != "Free":
         return False
-    harmless = {"", DOWNLOADING, *_TRANSIENT}
-    return task.state in ("Retrying", "Invited") and task.reason not in harmless
+    return task.state in ("Retrying", "Invited") and task.reason not in _HARMLESS
 
 
 def _describe_task(task: TaskStatus) -> str:
