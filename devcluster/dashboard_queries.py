@@ -13,21 +13,30 @@ from typing import NamedTuple
 FOLDER = pathlib.Path(__file__).parents[1] / "charts/fedtrain/dashboards"
 PAGES = (FOLDER / "training.json", FOLDER / "operator.json")
 
+OPTIONAL = re.compile("_task_|_expected_end_|_baseline_|_epsilon|_missing")
+"""Matches the metrics that need reports of progress, baselines, a privacy budget or trouble."""
+
 
 class Expression(NamedTuple):
     """One query of a dashboard's panel or annotations. text: the query in PromQL, without
-    variables.
+    variables. empty: what the panel says while it has no data.
     """
 
     panel: str
     text: str
     legend: str
+    empty: str
 
     @property
     def metrics(self) -> set[str]:
         """The names of the metrics that the query reads."""
         without_labels = re.sub(r"\{[^}]*\}|\((?:[a-z]+(?:, )?)*\)", "", self.text)
         return set(re.findall(r"\b(?:fedtrain|process)_[a-z_]+", without_labels))
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether a plain, healthy training may leave the query without an answer."""
+        return any(OPTIONAL.search(name) for name in self.metrics)
 
     @property
     def labels(self) -> set[str]:
@@ -45,20 +54,21 @@ def expressions(
         "$metric": ".*",
         "$__rate_interval": interval,
     }
-    for title, text, legend in (found for page in pages for found in _asked(page)):
+    for title, text, legend, empty in (found for page in pages for found in _asked(page)):
         for name, value in values.items():
             text = text.replace(name, value)
         assert "$" not in text, f"{title}: {text} has a variable that nobody fills in"
-        yield Expression(title, text, legend)
+        yield Expression(title, text, legend, empty)
 
 
-def _asked(page: pathlib.Path) -> Iterator[tuple[str, str, str]]:
+def _asked(page: pathlib.Path) -> Iterator[tuple[str, str, str, str]]:
     document = json.loads(page.read_text())
     for panel in document["panels"]:
         for target in panel.get("targets", ()):
-            yield panel["title"], target["expr"], target["legendFormat"]
+            empty = panel["fieldConfig"]["defaults"].get("noValue", "")
+            yield panel["title"], target["expr"], target["legendFormat"], empty
     for annotation in document.get("annotations", {}).get("list", ()):
-        yield annotation["name"], annotation["expr"], ""
+        yield annotation["name"], annotation["expr"], "", ""
 
 
 if __name__ == "__main__":

@@ -101,8 +101,8 @@ def show(name: str, status: dict, metrics: prometheus.Prometheus) -> list[str]:
     answers = {
         e.text: metrics.over(e.text, seconds=900, step=5)
         for e in expressions(namespace=NAMESPACE, training=name)
-        # Skip expressions about sites and privacy budgets, which `make demo` does not have.
-        if "fedtrain_gateway" not in e.text and "_epsilon" not in e.text
+        # `make demo` has no sites, no privacy budget and no baselines.
+        if "fedtrain_gateway" not in e.text and not e.is_optional
     }
     unanswered = [expression for expression, series in answers.items() if not series]
     missing += [f"an answer of Prometheus to the dashboard's {e}" for e in unanswered]

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from grafana_foundation_sdk.builders import (
+    bargauge,
     common,
     dashboard,
     gauge,
@@ -19,6 +20,7 @@ from grafana_foundation_sdk.models.dashboard import (
     DashboardCursorSync,
     DataSourceRef,
     DynamicConfigValue,
+    FieldColorModeId,
     VariableOption,
     VariableRefresh,
     VariableSort,
@@ -31,6 +33,7 @@ BUILDERS: Mapping[str, Any] = {
     "timeseries": timeseries.Panel,
     "stat": stat.Panel,
     "gauge": gauge.Panel,
+    "bargauge": bargauge.Panel,
     "statetimeline": statetimeline.Panel,
 }
 ROUND_PUBLISHED = f"max(changes(fedtrain_global_model_round{panels.OF_TRAINING}[1m])) > 0"
@@ -85,10 +88,18 @@ def _panel(panel: panels.Panel) -> Any:
     for number, (expression, legend) in enumerate(panel.queries.items()):
         query = prometheus.Dataquery().ref_id(chr(ord("A") + number)).expr(expression)
         query.legend_format(legend)
-        once = panel.kind in ("stat", "gauge")
+        once = panel.kind in ("stat", "gauge", "bargauge")
         made.with_target(query.instant() if once else query.range())
     if not panel.below:
         made.min(0)
+    if panel.empty:
+        made.no_value(panel.empty)
+    if panel.kind == "bargauge":
+        made.orientation(kinds.VizOrientation.HORIZONTAL).display_mode(
+            kinds.BarGaugeDisplayMode.BASIC
+        )
+        # Grafana's default turns values above 80 red.
+        made.color_scheme(dashboard.FieldColor().mode(FieldColorModeId.PALETTE_CLASSIC))
     if panel.kind == "gauge":
         made.max(1)
     if panel.kind == "stat":

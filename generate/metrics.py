@@ -22,6 +22,10 @@ Training metrics are gauges that the operator reads from the training's status a
 FederatedRounds on every scrape, so they survive an operator restart and disappear when the training
 is deleted. Round and participant metrics disappear an hour after the training has ended.
 
+The `fedtrain_task_*` metrics exist while a participant's task runs, and are refreshed about every
+ten seconds. Its own pods report them, and nothing checks them. A task has at most eight series, and
+no label names a step or an attempt, so a long training has no more series than a short one.
+
 The `namespace` label is the training's namespace, so set `honor_labels: true` in Prometheus. Two
 replicas may briefly export the same training, so aggregate over them with `max`.
 

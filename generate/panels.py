@@ -11,15 +11,24 @@ from dataclasses import KW_ONLY, dataclass
 OF_TRAINING = '{namespace="$namespace",training="$training"}'
 EACH = "participant"
 OF_METRIC = '{namespace="$namespace",training="$training",metric=~"$metric"}'
+TASK = "participant, role"
+SHOWN = 10
+"""The most participants in a panel about tasks, which has no room for a thousand."""
+
+NO_SCORES = "No evaluation yet. With a privacy budget, scores stay at the participants."
+NO_PROGRESS = "No task reports this now. With a privacy budget, none ever does."
+NO_UPDATES = "No update yet. Sealed updates and shared noise hide single updates."
+NO_SAMPLES = "No update yet. With shared noise, nobody counts samples."
+NO_END = "Not known yet. With a privacy budget, it is after round 1."
 
 
 @dataclass(frozen=True, slots=True)
 class Panel:
     """A panel of a Grafana dashboard. queries: expression → legend.
 
-    kind: timeseries, stat, gauge or statetimeline. below: whether the axis may begin below zero.
-    named: whether a stat shows its legend instead of its value. right: legends of the series that
-    use the axis on the right.
+    kind: timeseries, stat, gauge, bargauge or statetimeline. below: whether the axis may begin
+    below zero. named: whether a stat shows its legend instead of its value. right: legends of the
+    series that use the axis on the right. empty: what the panel says while it has no data.
     """
 
     title: str
@@ -34,6 +43,7 @@ class Panel:
     below: bool = False
     named: bool = False
     right: tuple[str, ...] = ()
+    empty: str = ""
 
 
 def best(metric: str, by: str = "", of: str = OF_TRAINING) -> str:
@@ -72,12 +82,29 @@ def or_none(expression: str, label: str) -> str:
 
 
 def of_each(
-    title: str, description: str, metric: str, unit: str = "short", *, below: bool = False
+    title: str, description: str, metric: str, unit: str = "short", *, empty: str = ""
 ) -> Panel:
     """A panel with a line for each participant."""
-    return Panel(
-        title, description, {best(metric, EACH): "{{participant}}"}, unit, width=6, below=below
-    )
+    queries = {best(metric, EACH): "{{participant}}"}
+    return Panel(title, description, queries, unit, width=6, empty=empty)
+
+
+def of_tasks(title: str, description: str, query: str, unit: str, more: str = "") -> Panel:
+    """A panel with a line for each of some tasks. more: what their legends end with."""
+    queries = {query: "{{participant}} {{role}}" + more}
+    return Panel(title, description, queries, unit, width=6, empty=NO_PROGRESS)
+
+
+def of_model(model: str) -> str:
+    return f'{OF_TRAINING[:-1]},model="{model}"}}'
+
+
+def of_main_metric(expression: str) -> str:
+    return f"{expression} and on (metric) fedtrain_training_main_metric{OF_TRAINING}"
+
+
+def seconds_until(what: str, by: str = "") -> str:
+    return f"clamp_min({best(f'{what}_expected_end_timestamp_seconds', by)} - time(), 0)"
 
 
 def memory_of(process: str, own: str) -> Panel:
@@ -87,8 +114,9 @@ def memory_of(process: str, own: str) -> Panel:
     return Panel("Memory", description, {query: "{{instance}}"}, "bytes", width=6)
 
 
-def number(title: str, description: str, query: str, unit: str = "short") -> Panel:
-    return Panel(title, description, {query: title.lower()}, unit, kind="stat", width=4, height=4)
+def number(title: str, description: str, query: str, unit: str = "short", empty: str = "") -> Panel:
+    queries = {query: title.lower()}
+    return Panel(title, description, queries, unit, kind="stat", width=4, height=4, empty=empty)
 
 
 def word(title: str, description: str, query: str, label: str) -> Panel:
@@ -98,9 +126,14 @@ def word(title: str, description: str, query: str, label: str) -> Panel:
 
 
 PHASE = f"{best('training_phase', 'phase')} == 1"
+STAGES = best("task_stage", f"{TASK}, stage")
+GAIN = " - ".join(
+    best("participant_baseline_metric", "participant, metric", of_model(model))
+    for model in ("together", "alone")
+)
 
 TRAINING: Mapping[str, tuple[Panel, ...]] = {
-    "Progress": (
+    "At a glance": (
         word(
             "Phase", "A blocked training can continue; its status says what to do.", PHASE, "phase"
         ),
@@ -123,6 +156,123 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             "Round", "Round in progress; 0 while the initial model is made.", best("training_round")
         ),
         number(
+            "Round ends in",
+            "Follows the participants' progress if all report any, and earlier rounds otherwise.",
+            seconds_until("round"),
+            "dtdurations",
+            NO_END,
+        ),
+        number(
+            "Training ends in",
+            "The last evaluation, the baseline Alone and fine-tuning come after this.",
+            seconds_until("training"),
+            "dtdurations",
+            NO_END,
+        ),
+        Panel(
+            "Main metric",
+            "The score that `kubectl get` shows, for the last evaluated global model.",
+            {of_main_metric(best("global_metric", "metric")): "{{metric}}"},
+            below=True,
+            empty=NO_SCORES,
+        ),
+        Panel(
+            "Training loss",
+            f"Mean loss of the last ten steps, for the {SHOWN} tasks with the highest.",
+            {f"topk({SHOWN}, {best('task_loss', EACH)})": "{{participant}}"},
+            below=True,
+            empty="No task reports a loss now. A privacy budget or sealed updates keep it at the "
+            "participants, and a site sends it only with its owner's consent.",
+        ),
+        Panel(
+            "Initial, alone and together",
+            "The main metric before training, after each participant has trained alone, and for "
+            "the global model. Alone is measured after the last round. `fedtrain describe` says "
+            "whether a difference is more than chance.",
+            {
+                of_main_metric(best("baseline_metric", "metric, total", of_model(model))): (
+                    model + ": {{metric}}, {{total}}"
+                )
+                for model in ("initial", "alone", "together")
+            },
+            kind="bargauge",
+            empty="Needs spec.evaluation.baselines. With a privacy budget, scores stay at the "
+            "participants.",
+        ),
+        Panel(
+            "Slowest tasks",
+            f"Time left in the current stage, for the {SHOWN} tasks that need longest.",
+            {f"topk({SHOWN}, {seconds_until('task', TASK)})": "{{participant}} {{role}}"},
+            "s",
+            kind="bargauge",
+            height=6,
+            empty=NO_PROGRESS,
+        ),
+        Panel(
+            "Missing",
+            f"Up to {SHOWN} participants that this round has lost, waits for or leaves out.",
+            {
+                f"topk({SHOWN}, {best('participant_missing', 'participant, reason')})": (
+                    "{{participant}}: {{reason}}"
+                )
+            },
+            kind="stat",
+            height=6,
+            named=True,
+            empty="Nobody",
+        ),
+        Panel(
+            "Epsilon",
+            "The most that a person has spent in this training, and the budget. The other figures "
+            "are for the end of the training, and infinity means that there is no guarantee; see "
+            "status.guarantee. The epsilons of a model's earlier trainings add to these.",
+            {
+                best("training_epsilon"): "spent",
+                best("training_epsilon_budget"): "budget",
+                best("training_epsilon_bound"): "the budget does not hold; bound",
+                best("training_epsilon_second_total"): "if secure aggregation fails",
+            },
+            kind="bargauge",
+            height=6,
+            empty="This training has no privacy budget.",
+        ),
+    ),
+    "Tasks": (
+        of_tasks(
+            "Share of the stage",
+            f"Finished steps or records out of all, for the {SHOWN} tasks furthest behind.",
+            f"bottomk({SHOWN}, {best('task_step', TASK)} / {best('task_steps', TASK)})",
+            "percentunit",
+        ),
+        of_tasks(
+            "Speed",
+            f"Tokens, records or steps per second, for the {SHOWN} slowest tasks.",
+            f"bottomk({SHOWN}, {best('task_speed', f'{TASK}, unit')})",
+            "short",
+            ", {{unit}}/s",
+        ),
+        of_tasks(
+            "Time since the last step",
+            f"The {SHOWN} longest. Progress arrives about every ten seconds.",
+            f"topk({SHOWN}, time() - {best('task_advanced_timestamp_seconds', TASK)})",
+            "s",
+        ),
+        of_tasks(
+            "GPU memory",
+            f"The most that a task's first process has reserved, for the {SHOWN} largest.",
+            f"topk({SHOWN}, {best('task_gpu_memory_bytes', TASK)})",
+            "bytes",
+        ),
+        Panel(
+            "Stages",
+            "Tasks in each stage. With a privacy budget, a task is only Starting or Running.",
+            {f"sum by (role, stage) ({STAGES})": "{{role}} {{stage}}"},
+            width=16,
+            height=4,
+            stacked=True,
+            empty="No participant has a task.",
+        ),
+        number(
             "Quorum misses",
             "How often the round in progress missed its quorum.",
             best("round_quorum_misses"),
@@ -133,6 +283,8 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             f"{best('training_started_timestamp_seconds')} * 1000",
             "dateTimeFromNow",
         ),
+    ),
+    "Rounds": (
         Panel(
             "Rounds",
             "Rounds in progress, published and evaluated, and the number of abandoned rounds.",
@@ -162,9 +314,9 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
                 label_totals(): "{{metric}}, {{total}}",
                 best("global_metric_round"): "round",
             },
-            width=12,
             below=True,
             right=("round",),
+            empty=NO_SCORES,
         ),
         Panel(
             "Participants' metrics",
@@ -174,8 +326,18 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
                     "{{participant}} {{role}} {{metric}}"
                 )
             },
-            width=12,
             below=True,
+            empty=NO_SCORES,
+        ),
+        Panel(
+            "Together minus alone",
+            f"The main metric of the global model minus that of the participant's own, on its own "
+            f"data, for the {SHOWN} largest differences in each direction.",
+            {f"topk({SHOWN}, {GAIN}) or bottomk({SHOWN}, {GAIN})": "{{participant}} {{metric}}"},
+            kind="bargauge",
+            below=True,
+            empty="Needs the baseline Alone, which follows the last round. With a privacy budget, "
+            "scores stay at the participants.",
         ),
     ),
     "Participants": (
@@ -213,15 +375,20 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             "Weight of each update in the mean; the sum is 1.",
             "participant_weight",
             "percentunit",
+            empty=NO_SAMPLES,
         ),
         of_each(
-            "Samples", "Samples in the last training of each participant.", "participant_samples"
+            "Samples",
+            "Samples in the last training of each participant.",
+            "participant_samples",
+            empty=NO_SAMPLES,
         ),
         of_each(
             "Training time",
             "Duration of the last training of each participant.",
             "participant_seconds",
             "s",
+            empty="No update yet, or a privacy budget keeps the time at the participants.",
         ),
         of_each(
             "Failed attempts",
@@ -230,13 +397,15 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Privacy budget",
-            "Epsilon that each person of a participant has spent; empty without a privacy budget.",
+            "Epsilon that each person of a participant has spent in this training.",
             {
                 best("training_epsilon", EACH): "{{participant}}",
+                best("training_epsilon_budget"): "budget",
                 best("training_epsilon_bound"): "the budget does not hold; bound",
             },
             width=24,
             height=6,
+            empty="This training has no privacy budget.",
         ),
     ),
     "Updates": (
@@ -244,14 +413,16 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             "Norm",
             "Norm of each participant's last accepted update.",
             "participant_update_norm",
-            below=True,
+            empty=NO_UPDATES,
         ),
-        of_each(
+        Panel(
             "Cosine",
             "Cosine between each participant's last accepted update and the combined update. An"
             " update far below the others has another direction.",
-            "participant_update_cosine",
+            {best("participant_update_cosine", EACH): "{{participant}}"},
+            width=6,
             below=True,
+            empty=NO_UPDATES,
         ),
         Panel(
             "Norms and cosines",
@@ -263,6 +434,7 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             width=6,
             below=True,
             right=("cosine, least", "cosine, median", "cosine, most"),
+            empty=NO_UPDATES,
         ),
         Panel(
             "Accepted and rejected",

@@ -1160,7 +1160,7 @@ data:
        "collapsed": false,
        "id": 0,
        "panels": [],
-       "title": "Progress",
+       "title": "At a glance",
        "gridPos": {
         "h": 1,
         "w": 24,
@@ -1356,23 +1356,24 @@ data:
        },
        "fieldConfig": {
         "defaults": {
-         "unit": "short",
-         "min": 0
+         "unit": "dtdurations",
+         "min": 0,
+         "noValue": "Not known yet. With a privacy budget, it is after round 1."
         },
         "overrides": []
        },
        "id": 5,
        "targets": [
         {
-         "expr": "max(fedtrain_round_quorum_misses{namespace=\"$namespace\",training=\"$training\"})",
+         "expr": "clamp_min(max(fedtrain_round_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0)",
          "refId": "A",
          "instant": true,
          "range": false,
-         "legendFormat": "quorum misses"
+         "legendFormat": "round ends in"
         }
        ],
-       "title": "Quorum misses",
-       "description": "How often the round in progress missed its quorum.",
+       "title": "Round ends in",
+       "description": "Follows the participants' progress if all report any, and earlier rounds otherwise.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1401,23 +1402,24 @@ data:
        },
        "fieldConfig": {
         "defaults": {
-         "unit": "dateTimeFromNow",
-         "min": 0
+         "unit": "dtdurations",
+         "min": 0,
+         "noValue": "Not known yet. With a privacy budget, it is after round 1."
         },
         "overrides": []
        },
        "id": 6,
        "targets": [
         {
-         "expr": "max(fedtrain_training_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) * 1000",
+         "expr": "clamp_min(max(fedtrain_training_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0)",
          "refId": "A",
          "instant": true,
          "range": false,
-         "legendFormat": "started"
+         "legendFormat": "training ends in"
         }
        ],
-       "title": "Started",
-       "description": "Time of the operator's first reconciliation of the training.",
+       "title": "Training ends in",
+       "description": "The last evaluation, the baseline Alone and fine-tuning come after this.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1449,7 +1451,7 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "min": 0,
+         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -1458,6 +1460,719 @@ data:
         "overrides": []
        },
        "id": 7,
+       "targets": [
+        {
+         "expr": "max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{metric}}"
+        }
+       ],
+       "title": "Main metric",
+       "description": "The score that `kubectl get` shows, for the last evaluated global model.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 8,
+        "x": 0,
+        "y": 5
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "noValue": "No task reports a loss now. A privacy budget or sealed updates keep it at the participants, and a site sends it only with its owner's consent.",
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 10
+         }
+        },
+        "overrides": []
+       },
+       "id": 8,
+       "targets": [
+        {
+         "expr": "topk(10, max by (participant) (fedtrain_task_loss{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{participant}}"
+        }
+       ],
+       "title": "Training loss",
+       "description": "Mean loss of the last ten steps, for the 10 tasks with the highest.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 8,
+        "x": 8,
+        "y": 5
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "bargauge",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "displayMode": "basic",
+        "valueMode": "color",
+        "showUnfilled": true,
+        "minVizWidth": 0,
+        "reduceOptions": {
+         "calcs": []
+        },
+        "minVizHeight": 10,
+        "orientation": "horizontal"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "color": {
+          "mode": "palette-classic"
+         },
+         "noValue": "Needs spec.evaluation.baselines. With a privacy budget, scores stay at the participants."
+        },
+        "overrides": []
+       },
+       "id": 9,
+       "targets": [
+        {
+         "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"initial\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "initial: {{metric}}, {{total}}"
+        },
+        {
+         "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "refId": "B",
+         "instant": true,
+         "range": false,
+         "legendFormat": "alone: {{metric}}, {{total}}"
+        },
+        {
+         "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "refId": "C",
+         "instant": true,
+         "range": false,
+         "legendFormat": "together: {{metric}}, {{total}}"
+        }
+       ],
+       "title": "Initial, alone and together",
+       "description": "The main metric before training, after each participant has trained alone, and for the global model. Alone is measured after the last round. `fedtrain describe` says whether a difference is more than chance.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 8,
+        "x": 16,
+        "y": 5
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "bargauge",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "displayMode": "basic",
+        "valueMode": "color",
+        "showUnfilled": true,
+        "minVizWidth": 0,
+        "reduceOptions": {
+         "calcs": []
+        },
+        "minVizHeight": 10,
+        "orientation": "horizontal"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "s",
+         "min": 0,
+         "color": {
+          "mode": "palette-classic"
+         },
+         "noValue": "No task reports this now. With a privacy budget, none ever does."
+        },
+        "overrides": []
+       },
+       "id": 10,
+       "targets": [
+        {
+         "expr": "topk(10, clamp_min(max by (participant, role) (fedtrain_task_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0))",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "{{participant}} {{role}}"
+        }
+       ],
+       "title": "Slowest tasks",
+       "description": "Time left in the current stage, for the 10 tasks that need longest.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 6,
+        "w": 8,
+        "x": 0,
+        "y": 13
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "stat",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "graphMode": "none",
+        "colorMode": "none",
+        "justifyMode": "auto",
+        "reduceOptions": {
+         "calcs": []
+        },
+        "textMode": "name",
+        "orientation": "auto"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "noValue": "Nobody"
+        },
+        "overrides": []
+       },
+       "id": 11,
+       "targets": [
+        {
+         "expr": "topk(10, max by (participant, reason) (fedtrain_participant_missing{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "{{participant}}: {{reason}}"
+        }
+       ],
+       "title": "Missing",
+       "description": "Up to 10 participants that this round has lost, waits for or leaves out.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 6,
+        "w": 8,
+        "x": 8,
+        "y": 13
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "bargauge",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "displayMode": "basic",
+        "valueMode": "color",
+        "showUnfilled": true,
+        "minVizWidth": 0,
+        "reduceOptions": {
+         "calcs": []
+        },
+        "minVizHeight": 10,
+        "orientation": "horizontal"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "color": {
+          "mode": "palette-classic"
+         },
+         "noValue": "This training has no privacy budget."
+        },
+        "overrides": []
+       },
+       "id": 12,
+       "targets": [
+        {
+         "expr": "max(fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "spent"
+        },
+        {
+         "expr": "max(fedtrain_training_epsilon_budget{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "B",
+         "instant": true,
+         "range": false,
+         "legendFormat": "budget"
+        },
+        {
+         "expr": "max(fedtrain_training_epsilon_bound{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "C",
+         "instant": true,
+         "range": false,
+         "legendFormat": "the budget does not hold; bound"
+        },
+        {
+         "expr": "max(fedtrain_training_epsilon_second_total{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "D",
+         "instant": true,
+         "range": false,
+         "legendFormat": "if secure aggregation fails"
+        }
+       ],
+       "title": "Epsilon",
+       "description": "The most that a person has spent in this training, and the budget. The other figures are for the end of the training, and infinity means that there is no guarantee; see status.guarantee. The epsilons of a model's earlier trainings add to these.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 6,
+        "w": 8,
+        "x": 16,
+        "y": 13
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "row",
+       "collapsed": false,
+       "id": 0,
+       "panels": [],
+       "title": "Tasks",
+       "gridPos": {
+        "h": 1,
+        "w": 24,
+        "x": 0,
+        "y": 19
+       }
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "percentunit",
+         "min": 0,
+         "noValue": "No task reports this now. With a privacy budget, none ever does.",
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 10
+         }
+        },
+        "overrides": []
+       },
+       "id": 13,
+       "targets": [
+        {
+         "expr": "bottomk(10, max by (participant, role) (fedtrain_task_step{namespace=\"$namespace\",training=\"$training\"}) / max by (participant, role) (fedtrain_task_steps{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{participant}} {{role}}"
+        }
+       ],
+       "title": "Share of the stage",
+       "description": "Finished steps or records out of all, for the 10 tasks furthest behind.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 6,
+        "x": 0,
+        "y": 20
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "noValue": "No task reports this now. With a privacy budget, none ever does.",
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 10
+         }
+        },
+        "overrides": []
+       },
+       "id": 14,
+       "targets": [
+        {
+         "expr": "bottomk(10, max by (participant, role, unit) (fedtrain_task_speed{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{participant}} {{role}}, {{unit}}/s"
+        }
+       ],
+       "title": "Speed",
+       "description": "Tokens, records or steps per second, for the 10 slowest tasks.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 6,
+        "x": 6,
+        "y": 20
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "s",
+         "min": 0,
+         "noValue": "No task reports this now. With a privacy budget, none ever does.",
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 10
+         }
+        },
+        "overrides": []
+       },
+       "id": 15,
+       "targets": [
+        {
+         "expr": "topk(10, time() - max by (participant, role) (fedtrain_task_advanced_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{participant}} {{role}}"
+        }
+       ],
+       "title": "Time since the last step",
+       "description": "The 10 longest. Progress arrives about every ten seconds.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 6,
+        "x": 12,
+        "y": 20
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "bytes",
+         "min": 0,
+         "noValue": "No task reports this now. With a privacy budget, none ever does.",
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 10
+         }
+        },
+        "overrides": []
+       },
+       "id": 16,
+       "targets": [
+        {
+         "expr": "topk(10, max by (participant, role) (fedtrain_task_gpu_memory_bytes{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{participant}} {{role}}"
+        }
+       ],
+       "title": "GPU memory",
+       "description": "The most that a task's first process has reserved, for the 10 largest.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 6,
+        "x": 18,
+        "y": 20
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "noValue": "No participant has a task.",
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 40,
+          "stacking": {
+           "mode": "normal",
+           "group": "A"
+          }
+         }
+        },
+        "overrides": []
+       },
+       "id": 17,
+       "targets": [
+        {
+         "expr": "sum by (role, stage) (max by (participant, role, stage) (fedtrain_task_stage{namespace=\"$namespace\",training=\"$training\"}))",
+         "refId": "A",
+         "instant": false,
+         "range": true,
+         "legendFormat": "{{role}} {{stage}}"
+        }
+       ],
+       "title": "Stages",
+       "description": "Tasks in each stage. With a privacy budget, a task is only Starting or Running.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 4,
+        "w": 16,
+        "x": 0,
+        "y": 28
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "stat",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "graphMode": "none",
+        "colorMode": "none",
+        "justifyMode": "auto",
+        "reduceOptions": {
+         "calcs": []
+        },
+        "textMode": "auto",
+        "orientation": "auto"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0
+        },
+        "overrides": []
+       },
+       "id": 18,
+       "targets": [
+        {
+         "expr": "max(fedtrain_round_quorum_misses{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "quorum misses"
+        }
+       ],
+       "title": "Quorum misses",
+       "description": "How often the round in progress missed its quorum.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 4,
+        "w": 4,
+        "x": 16,
+        "y": 28
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "stat",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "graphMode": "none",
+        "colorMode": "none",
+        "justifyMode": "auto",
+        "reduceOptions": {
+         "calcs": []
+        },
+        "textMode": "auto",
+        "orientation": "auto"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "dateTimeFromNow",
+         "min": 0
+        },
+        "overrides": []
+       },
+       "id": 19,
+       "targets": [
+        {
+         "expr": "max(fedtrain_training_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) * 1000",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "started"
+        }
+       ],
+       "title": "Started",
+       "description": "Time of the operator's first reconciliation of the training.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 4,
+        "w": 4,
+        "x": 20,
+        "y": 28
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "row",
+       "collapsed": false,
+       "id": 0,
+       "panels": [],
+       "title": "Rounds",
+       "gridPos": {
+        "h": 1,
+        "w": 24,
+        "x": 0,
+        "y": 32
+       }
+      },
+      {
+       "type": "timeseries",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "legend": {
+         "displayMode": "list",
+         "placement": "bottom",
+         "showLegend": true,
+         "calcs": []
+        },
+        "tooltip": {
+         "mode": "multi",
+         "sort": "asc"
+        }
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "custom": {
+          "lineWidth": 1,
+          "fillOpacity": 10
+         }
+        },
+        "overrides": []
+       },
+       "id": 20,
        "targets": [
         {
          "expr": "max(fedtrain_training_round{namespace=\"$namespace\",training=\"$training\"})",
@@ -1498,7 +2213,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 0,
-        "y": 5
+        "y": 33
        },
        "repeatDirection": "h"
       },
@@ -1529,7 +2244,7 @@ data:
         },
         "overrides": []
        },
-       "id": 8,
+       "id": 21,
        "targets": [
         {
          "expr": "max by (phase) (fedtrain_training_phase{namespace=\"$namespace\",training=\"$training\"}) == 1",
@@ -1549,7 +2264,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 8,
-        "y": 5
+        "y": 33
        },
        "repeatDirection": "h"
       },
@@ -1580,7 +2295,7 @@ data:
         },
         "overrides": []
        },
-       "id": 9,
+       "id": 22,
        "targets": [
         {
          "expr": "time() - max(fedtrain_round_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -1600,7 +2315,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 16,
-        "y": 5
+        "y": 33
        },
        "repeatDirection": "h"
       },
@@ -1614,7 +2329,7 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 13
+        "y": 41
        }
       },
       {
@@ -1636,6 +2351,7 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
+         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -1660,7 +2376,7 @@ data:
          }
         ]
        },
-       "id": 10,
+       "id": 23,
        "targets": [
         {
          "expr": "label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) and on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"over all records\", \"\", \"\") or label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) unless on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"mean over participants\", \"\", \"\")",
@@ -1685,9 +2401,9 @@ data:
        },
        "gridPos": {
         "h": 8,
-        "w": 12,
+        "w": 8,
         "x": 0,
-        "y": 14
+        "y": 42
        },
        "repeatDirection": "h"
       },
@@ -1710,6 +2426,7 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
+         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -1717,7 +2434,7 @@ data:
         },
         "overrides": []
        },
-       "id": 11,
+       "id": 24,
        "targets": [
         {
          "expr": "max by (participant, role, metric) (fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"})",
@@ -1735,9 +2452,58 @@ data:
        },
        "gridPos": {
         "h": 8,
-        "w": 12,
-        "x": 12,
-        "y": 14
+        "w": 8,
+        "x": 8,
+        "y": 42
+       },
+       "repeatDirection": "h"
+      },
+      {
+       "type": "bargauge",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "displayMode": "basic",
+        "valueMode": "color",
+        "showUnfilled": true,
+        "minVizWidth": 0,
+        "reduceOptions": {
+         "calcs": []
+        },
+        "minVizHeight": 10,
+        "orientation": "horizontal"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "color": {
+          "mode": "palette-classic"
+         },
+         "noValue": "Needs the baseline Alone, which follows the last round. With a privacy budget, scores stay at the participants."
+        },
+        "overrides": []
+       },
+       "id": 25,
+       "targets": [
+        {
+         "expr": "topk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"})) or bottomk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}))",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "{{participant}} {{metric}}"
+        }
+       ],
+       "title": "Together minus alone",
+       "description": "The main metric of the global model minus that of the participant's own, on its own data, for the 10 largest differences in each direction.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 8,
+        "w": 8,
+        "x": 16,
+        "y": 42
        },
        "repeatDirection": "h"
       },
@@ -1751,7 +2517,7 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 22
+        "y": 50
        }
       },
       {
@@ -1785,7 +2551,7 @@ data:
         },
         "overrides": []
        },
-       "id": 12,
+       "id": 26,
        "targets": [
         {
          "expr": "max by (state) (fedtrain_round_participants{namespace=\"$namespace\",training=\"$training\"})",
@@ -1812,7 +2578,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 0,
-        "y": 23
+        "y": 51
        },
        "repeatDirection": "h"
       },
@@ -1843,7 +2609,7 @@ data:
         },
         "overrides": []
        },
-       "id": 13,
+       "id": 27,
        "targets": [
         {
          "expr": "max by (reason) (fedtrain_round_lost_participants{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
@@ -1877,7 +2643,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 8,
-        "y": 23
+        "y": 51
        },
        "repeatDirection": "h"
       },
@@ -1908,7 +2674,7 @@ data:
         },
         "overrides": []
        },
-       "id": 14,
+       "id": 28,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_rounds_lost{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
@@ -1935,7 +2701,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 16,
-        "y": 23
+        "y": 51
        },
        "repeatDirection": "h"
       },
@@ -1959,6 +2725,7 @@ data:
         "defaults": {
          "unit": "percentunit",
          "min": 0,
+         "noValue": "No update yet. With shared noise, nobody counts samples.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -1966,7 +2733,7 @@ data:
         },
         "overrides": []
        },
-       "id": 15,
+       "id": 29,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_weight{namespace=\"$namespace\",training=\"$training\"})",
@@ -1986,7 +2753,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 0,
-        "y": 31
+        "y": 59
        },
        "repeatDirection": "h"
       },
@@ -2010,6 +2777,7 @@ data:
         "defaults": {
          "unit": "short",
          "min": 0,
+         "noValue": "No update yet. With shared noise, nobody counts samples.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -2017,7 +2785,7 @@ data:
         },
         "overrides": []
        },
-       "id": 16,
+       "id": 30,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_samples{namespace=\"$namespace\",training=\"$training\"})",
@@ -2037,7 +2805,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 6,
-        "y": 31
+        "y": 59
        },
        "repeatDirection": "h"
       },
@@ -2061,6 +2829,7 @@ data:
         "defaults": {
          "unit": "s",
          "min": 0,
+         "noValue": "No update yet, or a privacy budget keeps the time at the participants.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -2068,7 +2837,7 @@ data:
         },
         "overrides": []
        },
-       "id": 17,
+       "id": 31,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -2088,7 +2857,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 12,
-        "y": 31
+        "y": 59
        },
        "repeatDirection": "h"
       },
@@ -2119,7 +2888,7 @@ data:
         },
         "overrides": []
        },
-       "id": 18,
+       "id": 32,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_attempt_failures{namespace=\"$namespace\",training=\"$training\"})",
@@ -2139,7 +2908,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 18,
-        "y": 31
+        "y": 59
        },
        "repeatDirection": "h"
       },
@@ -2163,6 +2932,7 @@ data:
         "defaults": {
          "unit": "short",
          "min": 0,
+         "noValue": "This training has no privacy budget.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -2170,7 +2940,7 @@ data:
         },
         "overrides": []
        },
-       "id": 19,
+       "id": 33,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
@@ -2180,15 +2950,22 @@ data:
          "legendFormat": "{{participant}}"
         },
         {
-         "expr": "max(fedtrain_training_epsilon_bound{namespace=\"$namespace\",training=\"$training\"})",
+         "expr": "max(fedtrain_training_epsilon_budget{namespace=\"$namespace\",training=\"$training\"})",
          "refId": "B",
+         "instant": false,
+         "range": true,
+         "legendFormat": "budget"
+        },
+        {
+         "expr": "max(fedtrain_training_epsilon_bound{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "C",
          "instant": false,
          "range": true,
          "legendFormat": "the budget does not hold; bound"
         }
        ],
        "title": "Privacy budget",
-       "description": "Epsilon that each person of a participant has spent; empty without a privacy budget.",
+       "description": "Epsilon that each person of a participant has spent in this training.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -2197,7 +2974,7 @@ data:
         "h": 6,
         "w": 24,
         "x": 0,
-        "y": 39
+        "y": 67
        },
        "repeatDirection": "h"
       },
@@ -2211,7 +2988,7 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 45
+        "y": 73
        }
       },
       {
@@ -2233,6 +3010,8 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
+         "min": 0,
+         "noValue": "No update yet. Sealed updates and shared noise hide single updates.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -2240,7 +3019,7 @@ data:
         },
         "overrides": []
        },
-       "id": 20,
+       "id": 34,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_update_norm{namespace=\"$namespace\",training=\"$training\"})",
@@ -2260,7 +3039,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 0,
-        "y": 46
+        "y": 74
        },
        "repeatDirection": "h"
       },
@@ -2283,6 +3062,7 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
+         "noValue": "No update yet. Sealed updates and shared noise hide single updates.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -2290,7 +3070,7 @@ data:
         },
         "overrides": []
        },
-       "id": 21,
+       "id": 35,
        "targets": [
         {
          "expr": "max by (participant) (fedtrain_participant_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
@@ -2310,7 +3090,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 6,
-        "y": 46
+        "y": 74
        },
        "repeatDirection": "h"
       },
@@ -2333,6 +3113,7 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
+         "noValue": "No update yet. Sealed updates and shared noise hide single updates.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -2389,7 +3170,7 @@ data:
          }
         ]
        },
-       "id": 22,
+       "id": 36,
        "targets": [
         {
          "expr": "max by (of) (fedtrain_aggregation_update_norm{namespace=\"$namespace\",training=\"$training\"})",
@@ -2416,7 +3197,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 12,
-        "y": 46
+        "y": 74
        },
        "repeatDirection": "h"
       },
@@ -2451,7 +3232,7 @@ data:
         },
         "overrides": []
        },
-       "id": 23,
+       "id": 37,
        "targets": [
         {
          "expr": "max by (verdict) (fedtrain_aggregation_updates{namespace=\"$namespace\",training=\"$training\"})",
@@ -2471,7 +3252,7 @@ data:
         "h": 8,
         "w": 6,
         "x": 18,
-        "y": 46
+        "y": 74
        },
        "repeatDirection": "h"
       },
@@ -2485,7 +3266,7 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 54
+        "y": 82
        }
       },
       {
@@ -2515,7 +3296,7 @@ data:
         },
         "overrides": []
        },
-       "id": 24,
+       "id": 38,
        "targets": [
         {
          "expr": "max by (phase) (fedtrain_round_duration_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -2542,7 +3323,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 0,
-        "y": 55
+        "y": 83
        },
        "repeatDirection": "h"
       },
@@ -2573,7 +3354,7 @@ data:
         },
         "overrides": []
        },
-       "id": 25,
+       "id": 39,
        "targets": [
         {
          "expr": "max by (use) (fedtrain_round_accelerator_seconds{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"use\", \"none\", \"\", \"\")",
@@ -2593,7 +3374,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 8,
-        "y": 55
+        "y": 83
        },
        "repeatDirection": "h"
       },
@@ -2624,7 +3405,7 @@ data:
         },
         "overrides": []
        },
-       "id": 26,
+       "id": 40,
        "targets": [
         {
          "expr": "max(fedtrain_exchange_free_bytes{namespace=\"$namespace\",training=\"$training\"})",
@@ -2651,7 +3432,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 16,
-        "y": 55
+        "y": 83
        },
        "repeatDirection": "h"
       },
@@ -2699,7 +3480,7 @@ data:
          }
         ]
        },
-       "id": 27,
+       "id": 41,
        "targets": [
         {
          "expr": "max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -2726,7 +3507,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 0,
-        "y": 63
+        "y": 91
        },
        "repeatDirection": "h"
       },
@@ -2757,7 +3538,7 @@ data:
         },
         "overrides": []
        },
-       "id": 28,
+       "id": 42,
        "targets": [
         {
          "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"})",
@@ -2784,7 +3565,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 8,
-        "y": 63
+        "y": 91
        },
        "repeatDirection": "h"
       },
@@ -2815,7 +3596,7 @@ data:
         },
         "overrides": []
        },
-       "id": 29,
+       "id": 43,
        "targets": [
         {
          "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"}) / max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -2835,7 +3616,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 16,
-        "y": 63
+        "y": 91
        },
        "repeatDirection": "h"
       }

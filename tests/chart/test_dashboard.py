@@ -12,7 +12,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from devcluster.dashboard_queries import PAGES, expressions
 from fedoperator.__main__ import Operator
+from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import GlobalModel
+from fedoperator.api.baseline_status import Baselines, ParticipantScores, Scores
 from fedoperator.api.guarantee import GuaranteeStatus
 from fedoperator.api.round import (
     Accelerators,
@@ -24,10 +26,11 @@ from fedoperator.api.round import (
     TaskStatus,
 )
 from fedoperator.api.status import TrainingStatus
-from fedoperator.controller.metrics.registry import TrainingSnapshot
+from fedoperator.controller.metrics.registry import OperatorMetrics, TrainingSnapshot
 from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
 from tests.support.chart.documents import only
+from tests.support.rounds.simulator import a_cluster, sealed, sharing_noise, with_a_budget
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 
@@ -79,7 +82,12 @@ def a_training_that_shows_everything() -> TrainingSnapshot:
         epsilon={"north": 1.5},
     )
     records = (published, current.model_copy(update={"spec": past}))
+    scores = {"together": {"accuracy": 0.9}}
     status = TrainingStatus(
+        score="accuracy=0.9",
+        baselines=Baselines(
+            participants=[ParticipantScores(name="north", **scores)], mean=Scores(**scores)
+        ),
         phase="Blocked",
         reason="ImagePullFailed",
         round=1,
@@ -89,7 +97,13 @@ def a_training_that_shows_everything() -> TrainingSnapshot:
         metrics={"accuracy": 0.9},
         guarantee=GuaranteeStatus(caveat="4.67 against the coordinator", epsilon=4.67),
     )
-    return TrainingSnapshot(status=status, rounds=10, records=records)
+    figures = dict.fromkeys(("step", "total", "loss", "speed", "gpu_memory"), 1)
+    task = TaskActivity(name="north", role="train", round=2, stage="Training", **figures)
+    task = task.replace(unit="Tokens", ends_at=NOW, advanced_at=NOW)
+    activity = Activity(updated_at=NOW, round_ends_at=NOW, ends_at=NOW, tasks=[task])
+    return TrainingSnapshot(
+        status=status, rounds=10, records=records, activity=activity, budget=3, second_total=8
+    )
 
 
 @pytest.fixture
@@ -141,6 +155,31 @@ def test_every_series_is_shown_somewhere(exported):
     hidden = ", ".join(sorted(ours - parts_of_histograms - shown))
     assert not hidden, f"no panel shows {hidden}; add one in generate/panels.py"
     assert ours - parts_of_histograms == {n for n in shown if n.startswith("fedtrain_")}
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: with_a_budget(a_cluster(evaluation={"by": "Participants"})),
+        lambda: a_cluster(**sealed()),
+        lambda: a_cluster(**sharing_noise()),
+    ],
+    ids=["budget", "sealed", "shared noise"],
+)
+def test_a_panel_that_privacy_leaves_empty_says_why(make):
+    def export(cluster) -> set[str]:
+        cluster.in_round(2)
+        metrics, records = OperatorMetrics(), [cluster.round(1), cluster.round(2)]
+        metrics.set_training(("a", "b"), TrainingSnapshot.from_training(cluster.training, records))
+        families = text_string_to_metric_families(metrics.render().decode())
+        return {family.name for family in families if family.samples}
+
+    withheld = export(a_cluster(evaluation={"by": "Participants"})) - export(make())
+    withheld |= {f"fedtrain_task_{name}" for name in ("loss", "step", "speed", "gpu_memory_bytes")}
+    withheld |= {f"fedtrain_participant_update_{name}" for name in ("norm", "cosine")}
+    answered = {one.panel for one in ASKED if not one.metrics & withheld}
+    for one in (one for one in ASKED if one.panel not in answered):
+        assert re.search("privacy budget|shared noise", one.empty), one
 
 
 def test_prometheus_understands_every_expression(promtool, tmp_path):

@@ -6,7 +6,9 @@ from datetime import UTC, datetime
 
 import pytest
 
+from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import GlobalModel
+from fedoperator.api.baseline_status import Baselines, ParticipantScores, Scores
 from fedoperator.api.round import (
     Accelerators,
     AggregationStats,
@@ -19,6 +21,8 @@ from fedoperator.api.round import (
 from fedoperator.api.status import TrainingStatus
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
+from tests.support.guarantee_views import Views
+from tests.support.rounds.simulator import a_cluster, with_a_budget
 
 NOW = datetime(2026, 11, 28, tzinfo=UTC)
 KEY = ("hospitals", "digits")
@@ -214,6 +218,104 @@ def test_norms_and_cosines_are_there_for_each_update_and_as_a_range(telemetry):
     assert verdicts == {"verdict=accepted": 2, "verdict=rejected": 1}
     assert values(telemetry, "fedtrain_aggregation_update_bytes") == {"": 150}
     assert values(telemetry, "fedtrain_exchange_free_bytes") == {"": 10}
+
+
+def show_tasks(telemetry: OperatorMetrics, *tasks: TaskActivity, **ends: datetime) -> None:
+    telemetry.set_training(KEY, a_sight())
+    telemetry.set_activity(KEY, Activity(updated_at=NOW, **ends).replace(tasks=list(tasks)))
+
+
+def a_task(name: str = "north", **changes: object) -> TaskActivity:
+    figures = {"step": 0, "total": 8, "loss": 0.5, "speed": 3, "unit": "Tokens", "gpu_memory": 64}
+    times = {"ends_at": NOW.replace(minute=1), "advanced_at": NOW}
+    task = TaskActivity(name=name, role="train", round=2, stage="Training", **figures, **times)
+    return task.replace(**changes)
+
+
+def test_a_task_has_a_series_for_each_figure_that_it_reports(telemetry):
+    silent = TaskActivity(name="south", role="train", round=2, stage="Running")
+    show_tasks(telemetry, a_task(), silent, round_ends_at=NOW, ends_at=NOW.replace(hour=1))
+    north, now = "participant=north,role=train", NOW.timestamp()
+    expected = {
+        "task_stage": {
+            f"{north},stage=Training": 1,
+            "participant=south,role=train,stage=Running": 1,
+        },
+        "task_step": {north: 0},
+        "task_steps": {north: 8},
+        "task_loss": {north: 0.5},
+        "task_speed": {f"{north},unit=Tokens": 3},
+        "task_gpu_memory_bytes": {north: 64},
+        "task_expected_end_timestamp_seconds": {north: now + 60},
+        "task_advanced_timestamp_seconds": {north: now},
+        "round_expected_end_timestamp_seconds": {"": now},
+        "training_expected_end_timestamp_seconds": {"": now + 3600},
+    }
+    assert {name: values(telemetry, f"fedtrain_{name}") for name in expected} == expected
+
+
+def test_each_of_a_thousand_participants_has_eight_series_for_its_newest_task(telemetry):
+    tasks = [a_task(f"p{k}", round=n, step=n) for k in range(1000) for n in (2, 1)]
+    show_tasks(telemetry, *tasks, a_task("", role="aggregate"))
+    assert telemetry.render().count(b"\nfedtrain_task_") == 8000
+    assert set(values(telemetry, "fedtrain_task_step").values()) == {2}
+
+
+def test_missing_participants_are_named_with_their_reason(telemetry):
+    record = a_record(
+        2,
+        TaskStatus(name="north", state="Running", reason="Uploading"),
+        TaskStatus(name="south", state="Running", reason="SiteAway"),
+        TaskStatus(name="east", state="Late"),
+    )
+    spec = record.spec.replace(quarantined={"west": 3}, spent=["hill"])
+    telemetry.set_training(KEY, a_sight(record.replace(spec=spec)))
+    assert set(values(telemetry, "fedtrain_participant_missing")) == {
+        "participant=south,reason=SiteAway",
+        "participant=east,reason=Late",
+        "participant=west,reason=Quarantined",
+        "participant=hill,reason=BudgetSpent",
+    }
+
+
+def test_baselines_never_compare_a_mean_with_a_total_over_all_records(telemetry):
+    scores = {"initial": {"f1": 0.1, "loss": 3}, "together": {"f1": 0.8, "loss": 1}}
+    baselines = Baselines(
+        participants=[ParticipantScores(name="north", **scores)],
+        mean=Scores(**scores),
+        from_counts=Scores(initial={"f1": 0.2}, together={"f1": 0.7, "loss": 9}),
+    )
+    telemetry.set_training(KEY, a_sight(baselines=baselines))
+    assert values(telemetry, "fedtrain_baseline_metric") == {
+        "metric=f1,model=initial,total=over all records": 0.2,
+        "metric=f1,model=together,total=over all records": 0.7,
+        "metric=loss,model=initial,total=mean over participants": 3,
+        "metric=loss,model=together,total=mean over participants": 1,
+    }
+    assert values(telemetry, "fedtrain_training_main_metric") == {"metric=f1": 1}
+    telemetry.set_training(KEY, a_sight(baselines=baselines, score="loss=1"))
+    assert values(telemetry, "fedtrain_participant_baseline_metric") == {
+        "metric=loss,model=initial,participant=north": 3,
+        "metric=loss,model=together,participant=north": 1,
+    }
+
+
+def test_local_noise_has_a_budget_from_the_start_and_no_second_total(telemetry):
+    training = with_a_budget(a_cluster()).settle().training
+    telemetry.set_training(KEY, TrainingSnapshot.from_training(training, ()))
+    budget = values(telemetry, "fedtrain_training_epsilon_budget")
+    assert budget == {"": training.spec.budget.epsilon}
+    assert values(telemetry, "fedtrain_training_epsilon_second_total") == {}
+
+
+@pytest.mark.parametrize(("hosted", "second"), [("a", [8.64]), ("acd", [8.64]), ("", [])])
+def test_shared_noise_has_a_second_total_once_the_roster_is_known(
+    telemetry, tmp_path, hosted, second
+):
+    training = Views(tmp_path, hosted, colluders=1, rounds=60).train().cluster.training
+    telemetry.set_training(KEY, TrainingSnapshot.from_training(training, ()))
+    found = values(telemetry, "fedtrain_training_epsilon_second_total").values()
+    assert list(found) == pytest.approx(second, abs=0.01)  # as in docs/explanation/privacy.md
 
 
 def test_promtool_has_nothing_to_say_about_our_metrics(promtool, telemetry):

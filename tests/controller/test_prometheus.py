@@ -36,8 +36,9 @@ OF_SITES = ("FedtrainSiteAway", "FedtrainGatewayDown")
 these alerts.
 """
 ALERTS = [name for name in re.findall(r"- alert: (\w+)", RULES.read_text()) if name not in OF_SITES]
-OF_BUDGETS = "fedtrain_training_epsilon"
-"""The metric of trainings with a privacy budget; tests/privacy/test_reporting.py scrapes it."""
+OPTIONAL = dashboard_queries.OPTIONAL
+"""This training has no real pods, budget or baselines; see tests/e2e/test_progress.py and
+tests/controller/test_metrics.py."""
 EVERY = 2.0
 """Seconds between two scrapes, and between two evaluations of the rules."""
 LIMIT = 60.0
@@ -232,7 +233,7 @@ def test_every_alert_fires_once_and_ends_once(watched, alert):
 def test_every_metric_of_the_table_is_seen_in_a_real_scrape(watched):
     parts = {"histogram": "_bucket"}
     wanted = {f"{name}{parts.get(kind, '')}" for name, kind, *_ in metrics.rows()}
-    assert wanted - watched.names == {OF_BUDGETS, f"{OF_BUDGETS}_bound"}
+    assert [name for name in wanted - watched.names if not OPTIONAL.search(name)] == []
 
 
 def test_no_metric_of_ours_is_missing_in_the_table(watched):
@@ -245,7 +246,7 @@ def test_every_question_of_the_dashboards_has_an_answer(watched):
         asked
         for asked, answer in watched.answers.items()
         if "fedtrain_gateway_" not in asked[1]  # no gateway runs in this test
-        if OF_BUDGETS not in asked[1]
+        if not OPTIONAL.search(asked[1])
         if not any(not math.isnan(value) for _, course in answer for value in course.values())
     ]
     assert silent == []

@@ -7,13 +7,24 @@ import os
 import pathlib
 import subprocess
 import sys
+from collections.abc import Iterator
 
 import pytest
 import yaml
 
 from devcluster import prometheus, stack
+from devcluster.dashboard_queries import OPTIONAL
 from generate import metrics as table
-from tests.support.e2e import NAMESPACE, PATIENCE, publish_script, reaches, record_of
+from tests.support.e2e import (
+    NAMESPACE,
+    PATIENCE,
+    find_metrics,
+    publish_script,
+    reaches,
+    record_of,
+    start_reporting,
+    wait_until,
+)
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.cluster
@@ -49,7 +60,15 @@ def example(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def begun(installed: str, example: str) -> None:
+def halfway(installed: str) -> Iterator[None]:
+    """Start a training that stays at step 4 of 8, while the digits are trained."""
+    start_reporting("halfway", installed, {"STEPS": 8, "HANG_AT": 4})
+    yield
+    stack.kubectl("delete", "fedt", "halfway", "-n", NAMESPACE)
+
+
+@pytest.fixture(scope="module")
+def begun(installed: str, example: str, halfway: None) -> None:
     """Start the training of the digits example on the cluster, in place of the other example's."""
     for name in ("federatedtraining/digits", "persistentvolumeclaim/digits-exchange"):
         options = ("--ignore-not-found", "--cascade=foreground", f"--namespace={NAMESPACE}")
@@ -89,8 +108,6 @@ def test_the_same_federation_gives_the_same_bytes(on_this_machine, on_the_cluste
 
 
 def test_status_records_events_metrics_and_receipts_tell_one_story(on_the_cluster, installed):
-    service = stack.get("service", "fedtrain", "-n", NAMESPACE)["spec"]
-    target = f"{service['clusterIP']}:{service['ports'][0]['port']}"
     folder = exchange_folder(on_the_cluster)
     events = stack.get("events", "-n", NAMESPACE)["items"]
     told = [e["message"] for e in events if e["reason"] == "RoundPublished"]
@@ -113,9 +130,7 @@ def test_status_records_events_metrics_and_receipts_tell_one_story(on_the_cluste
         )
         assert manifest["digest"] == model["digest"]
         assert [a for a in told if model["digest"] in a and f"round {number} " in a]
-    with prometheus.prometheus(target) as metrics:
-        from tests.support.e2e import wait_until
-
+    with prometheus.prometheus(find_metrics()) as metrics:
         query = 'fedtrain_training_round{training="digits"}'
         series = wait_until("metrics", lambda: metrics.query(query), seconds=30)
         assert series[0][1] == ROUNDS
@@ -127,9 +142,12 @@ def test_status_records_events_metrics_and_receipts_tell_one_story(on_the_cluste
             (p["name"], p["samples"]) for p in last
         }
         real_updates_are_measured(metrics, manifest["accepted"], folder)
+        step = 'fedtrain_task_step{training="halfway"} / fedtrain_task_steps'
+        assert 0 < wait_until("a running pod's progress", lambda: metrics.query(step))[0][1] <= 0.5
         parts = {"histogram": "_bucket"}
         wanted = {f"{name}{parts.get(kind, '')}" for name, kind, *_ in table.rows()}
-        assert wanted - metrics.names() <= ONLY_IN_TROUBLE
+        absent = wanted - metrics.names()
+        assert {name for name in absent if not OPTIONAL.search(name)} <= ONLY_IN_TROUBLE
 
 
 ONLY_IN_TROUBLE = {
@@ -139,11 +157,9 @@ ONLY_IN_TROUBLE = {
     "fedtrain_round_accelerator_seconds",
     "fedtrain_round_lost_participants",
     "fedtrain_round_started_timestamp_seconds",
-    "fedtrain_training_epsilon",
-    "fedtrain_training_epsilon_bound",
 }
-"""Metrics that a run without errors, GPUs and a privacy budget does not have;
-tests/controller/test_prometheus.py and tests/privacy/test_reporting.py test them.
+"""Metrics that a finished run without errors and GPUs does not have;
+tests/controller/test_prometheus.py tests them.
 """
 
 
@@ -201,7 +217,8 @@ def test_the_operator_is_small_and_idle_when_nothing_happens(on_the_cluster, ins
 def versions() -> list[tuple[str, str]]:
     """Resource versions of all objects that the operator writes; each write changes a version."""
     kinds = "federatedtrainings,federatedrounds,jobs,services"
-    items = stack.get(kinds, "-n", NAMESPACE)["items"]
+    found = stack.get(kinds, "-n", NAMESPACE)["items"]
+    items = [one for one in found if not one["metadata"]["name"].startswith("halfway")]
     return [(i["metadata"]["name"], i["metadata"]["resourceVersion"]) for i in items]
 
 

@@ -173,7 +173,9 @@ def test_the_records_of_a_real_run_give_all_metrics(undisturbed: Any) -> None:
         ("here", "linear"), TrainingSnapshot(status=status, rounds=3, records=tuple(records))
     )
     shown = set(re.findall(r"^(fedtrain_\w+)\{.*training=", telemetry.render().decode(), re.M))
-    assert {f"fedtrain_{name}" for name in TRAINING_METRICS} - shown == {
+    wanted = (name for name in TRAINING_METRICS if not re.search("^task_|_end_|baseline_", name))
+    assert {f"fedtrain_{name}" for name in wanted} - shown == {
+        "fedtrain_participant_missing",
         "fedtrain_participant_quarantined_until_round",
         "fedtrain_participant_rounds_lost",
         "fedtrain_round_accelerator_seconds",
@@ -181,4 +183,6 @@ def test_the_records_of_a_real_run_give_all_metrics(undisturbed: Any) -> None:
         "fedtrain_round_started_timestamp_seconds",
         "fedtrain_training_epsilon",
         "fedtrain_training_epsilon_bound",
+        "fedtrain_training_epsilon_budget",
+        "fedtrain_training_epsilon_second_total",
     }, "these need trouble, GPUs, a budget or a round in progress"

@@ -50,6 +50,8 @@ for rnd in rounds(model, evaluate=evaluate):
 imports torch.
 """
 
+REPORTING_SCRIPT = pathlib.Path(__file__).with_name("reporting_script.py").read_text()
+
 PRIVATE_SCRIPT = """
 import torch
 from torch import nn
@@ -173,6 +175,14 @@ def a_federation(name: str, image: str, *, script: str = "plain", **spec: Any) -
     }
 
 
+def start_reporting(name: str, image: str, env: dict[str, object], **spec: Any) -> None:
+    """Start a training whose `REPORTING_SCRIPT` reads `env`; by default, one round of north."""
+    variables = [{"name": key, "value": str(value)} for key, value in env.items()]
+    trainer = {"image": image, "command": ["python", "-c", REPORTING_SCRIPT], "env": variables}
+    usual = {"rounds": 1, "quorum": {}, "participants": [{"name": "north"}], "trainer": trainer}
+    stack.apply(a_federation(name, image, **(usual | spec)))
+
+
 def create_claim(name: str, mode: str = "ReadWriteMany", *, namespace: str = NAMESPACE) -> None:
     spec = {"accessModes": [mode], "resources": {"requests": {"storage": "1Mi"}}}
     about = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec}
@@ -272,3 +282,9 @@ def helm(verb: str, *words: str) -> str:
     """Run a helm command for the release in the tests' namespace."""
     where = (f"--kubeconfig={cluster.kubeconfig()}", f"--namespace={NAMESPACE}")
     return shell.run(binaries.built("helm"), verb, "fedtrain", *words, *where, seconds=240)
+
+
+def find_metrics() -> str:
+    """The address at which Prometheus scrapes the operator."""
+    service = stack.get("service", "fedtrain", "-n", NAMESPACE)["spec"]
+    return f"{service['clusterIP']}:{service['ports'][0]['port']}"

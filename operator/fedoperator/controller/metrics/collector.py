@@ -8,17 +8,23 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import get_args
+from datetime import datetime
+from typing import Self, get_args
 
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from fedoperator.api.activity import Activity
+from fedoperator.api.activity import Activity, TaskActivity
+from fedoperator.api.baseline_status import COLUMNS, Baselines
 from fedoperator.api.round import AggregationStats, FederatedRound, Range, TaskState, TaskStatus
 from fedoperator.api.status import Phase, TrainingStatus
+from fedoperator.api.training import Training
 from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING_METRICS
 from fedoperator.controller.work_queue import Key
 from fedoperator.rounds import quarantine
+from fedoperator.rounds.observed import DOWNLOADING, UPLOADING
+from fedoperator.verdicts import guarantee, main_metric
+from fedtrain.contract import BUDGET_SPENT
 
 MAX_REASONS = 20
 """Maximum number of reasons for lost participants that get a time series of their own. A user's
@@ -33,12 +39,39 @@ Sample = tuple[str, tuple[str, ...], float]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainingSnapshot:
     """A training as last reconciled: its status, spec.rounds unless the spec is invalid, and the
-    few FederatedRounds that were read, in order."""
+    few FederatedRounds that were read, in order. `activity` is newer than that in the status, and
+    has all tasks. `budget` and `second_total` are epsilons after all rounds."""
 
     status: TrainingStatus
     rounds: int | None = None
     records: tuple[FederatedRound, ...] = field(default=())
     activity: Activity | None = None
+    budget: float | None = None
+    second_total: float | None = None
+
+    @classmethod
+    def from_training(
+        cls, training: Training, records: Sequence[FederatedRound], activity: Activity | None = None
+    ) -> Self:
+        spec = training.spec
+        return cls(
+            status=training.status,
+            rounds=spec.rounds,
+            records=tuple(records),
+            activity=activity,
+            budget=None if spec.budget is None else spec.budget.epsilon,
+            second_total=_plan_second_total(training),
+        )
+
+
+def _plan_second_total(training: Training) -> float | None:
+    """With shared noise and a known roster, the epsilon if both key holders' keys leak."""
+    spec, known = training.spec, training.status.guarantee
+    if known is None or known.colluders is None:
+        return None
+    leaked = known.exposure.replace(hosted=1, hosted_holders=list(spec.key_holders))
+    status = training.status.replace(guarantee=known.replace(exposure=leaked))
+    return guarantee.judge_spec(spec, status).epsilon
 
 
 class TrainingCollector(Collector):
@@ -88,11 +121,74 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield "global_metric_round", (), status.evaluated_round
     if (found := status.guarantee) is not None and found.caveat:
         yield "training_epsilon_bound", (), math.inf if found.epsilon is None else found.epsilon
+    if snapshot.budget is not None:
+        yield "training_epsilon_budget", (), snapshot.budget
+    if snapshot.second_total is not None:
+        yield "training_epsilon_second_total", (), snapshot.second_total
+    if main := _find_main_metric(status):
+        yield "training_main_metric", (main,), 1.0
+    if status.baselines is not None:
+        yield from _baseline_samples(status.baselines, main)
+    if snapshot.activity is not None:
+        yield from _activity_samples(snapshot.activity)
     if snapshot.records:
         yield from _newest_round_samples(snapshot.records[-1])
         yield from _published_round_samples(snapshot.records)
         yield from _participant_samples(snapshot.records)
         yield from _aggregation_samples(snapshot.records)
+
+
+def _find_main_metric(status: TrainingStatus) -> str:
+    """The metric in status.score, or before the first one exists, that of the initial model."""
+    if status.score or status.baselines is None:
+        return status.score.rpartition("=")[0]
+    return next(iter(main_metric.rank([status.baselines.mean.initial])), "")
+
+
+def _baseline_samples(baselines: Baselines, main: str) -> Iterator[Sample]:
+    for metric in {name for model in COLUMNS for name in getattr(baselines.mean, model)}:
+        is_counted = baselines.has_totals(metric)
+        scores = baselines.from_counts if is_counted else baselines.mean
+        total = "over all records" if is_counted else "mean over participants"
+        for model in COLUMNS:
+            if (value := getattr(scores, model).get(metric)) is not None:
+                yield "baseline_metric", (model, metric, total), value
+    for row in baselines.participants:
+        for model in COLUMNS:
+            if (value := getattr(row, model).get(main)) is not None:
+                yield "participant_baseline_metric", (row.name, model, main), value
+
+
+def _activity_samples(activity: Activity) -> Iterator[Sample]:
+    for what, end in (("round", activity.round_ends_at), ("training", activity.ends_at)):
+        if end is not None:
+            yield f"{what}_expected_end_timestamp_seconds", (), end.timestamp()
+    # A participant may evaluate two models at once, and a series must be unique.
+    in_order = sorted(activity.tasks, key=lambda task: task.round)
+    for task in {(task.name, task.role): task for task in in_order if task.name}.values():
+        yield from _task_samples(task)
+
+
+def _task_samples(task: TaskActivity) -> Iterator[Sample]:
+    labels = task.name, task.role
+    yield "task_stage", (*labels, task.stage), 1.0
+    if task.speed is not None and task.unit is not None:
+        yield "task_speed", (*labels, task.unit), task.speed
+    values = {
+        "step": task.step,
+        "steps": task.total,
+        "loss": task.loss,
+        "gpu_memory_bytes": task.gpu_memory,
+        "expected_end_timestamp_seconds": _to_seconds(task.ends_at),
+        "advanced_timestamp_seconds": _to_seconds(task.advanced_at),
+    }
+    for name, value in values.items():
+        if value is not None:
+            yield f"task_{name}", labels, value
+
+
+def _to_seconds(moment: datetime | None) -> float | None:
+    return None if moment is None else moment.timestamp()
 
 
 def _newest_round_samples(rnd: FederatedRound) -> Iterator[Sample]:
@@ -117,6 +213,14 @@ def _newest_round_samples(rnd: FederatedRound) -> Iterator[Sample]:
     yield "round_quorum_misses", (), status.misses
     for p in participants:
         yield "participant_attempt_failures", (p.name,), p.failures
+    missing = dict.fromkeys(out, "Quarantined") | dict.fromkeys(rnd.spec.spent, BUDGET_SPENT)
+    missing |= {p.name: p.reason or p.state for p in participants if _is_missing(p)}
+    for name, reason in missing.items():
+        yield "participant_missing", (name, reason), 1.0
+
+
+def _is_missing(task: TaskStatus) -> bool:
+    return task.is_lost or (task.is_open and task.reason not in ("", DOWNLOADING, UPLOADING))
 
 
 def _count_by_reason(lost: Iterable[TaskStatus]) -> Iterator[tuple[str, int]]:

@@ -1,7 +1,8 @@
 """The metrics of a training: name without the prefix fedtrain_ → meaning, labels, and source.
 
 docs/reference/metrics.md is generated from this file. Each label has a limited number of values:
-participants, at most twenty metrics, fixed words, or at most `collector.MAX_REASONS` reasons.
+participants, at most twenty metrics, fixed words, at most `collector.MAX_REASONS` reasons, or one
+reason for each participant.
 """
 
 from typing import NamedTuple
@@ -23,6 +24,10 @@ _CURRENT = "FederatedRound of the newest round"
 _NEWEST = "newest FederatedRound that has a value"
 _PUBLISHED = "FederatedRound of the last published round"
 _AGGREGATOR = "the aggregator's message, in the FederatedRound"
+_PROGRESS = "the task's record of progress"
+_ESTIMATE = "progress, or the duration of earlier rounds"
+
+_TASK = ("participant", "role")
 
 TRAINING_METRICS: dict[str, MetricDefinition] = {
     "training_phase": MetricDefinition(
@@ -55,6 +60,58 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     ),
     "global_metric_round": MetricDefinition(
         _TRAINING, "Round of the global model that was last evaluated."
+    ),
+    "training_main_metric": MetricDefinition(
+        _TRAINING, "1 for the metric that `kubectl get` shows as the score.", ("metric",)
+    ),
+    "baseline_metric": MetricDefinition(
+        _TRAINING,
+        "Metric of the model initial, alone or together, as in status.baselines. The total is over"
+        " all records, or a mean over participants.",
+        ("model", "metric", "total"),
+    ),
+    "participant_baseline_metric": MetricDefinition(
+        _TRAINING,
+        "Main metric of the model initial, alone or together, on the participant's own data.",
+        ("participant", "model", "metric"),
+    ),
+    "training_expected_end_timestamp_seconds": MetricDefinition(
+        _ESTIMATE,
+        "Time at which the last round is expected to end. The last evaluation, the baseline Alone"
+        " and fine-tuning come after that.",
+    ),
+    "round_expected_end_timestamp_seconds": MetricDefinition(
+        _ESTIMATE, "Time at which the round in progress is expected to end."
+    ),
+    "task_stage": MetricDefinition(
+        _PROGRESS,
+        "1 for the stage of the participant's task. With a privacy budget it is Starting or"
+        " Running, and the task has no other series.",
+        (*_TASK, "stage"),
+    ),
+    "task_step": MetricDefinition(
+        _PROGRESS, "Finished steps in the stage Training, and records in other stages.", _TASK
+    ),
+    "task_steps": MetricDefinition(
+        _PROGRESS, "Total steps or records of the stage, if the task knows them.", _TASK
+    ),
+    "task_loss": MetricDefinition(
+        _PROGRESS,
+        "Mean training loss of the last ten steps; absent for sealed updates, and for a site whose"
+        " owner has not allowed it.",
+        _TASK,
+    ),
+    "task_speed": MetricDefinition(
+        _PROGRESS, "Tokens, Records or Steps per second, as the unit says.", (*_TASK, "unit")
+    ),
+    "task_gpu_memory_bytes": MetricDefinition(
+        _PROGRESS, "Most memory that the task's first process has reserved on its GPU.", _TASK
+    ),
+    "task_expected_end_timestamp_seconds": MetricDefinition(
+        _PROGRESS, "Time at which the task's stage is expected to end.", _TASK
+    ),
+    "task_advanced_timestamp_seconds": MetricDefinition(
+        _PROGRESS, "Time at which the task last advanced.", _TASK
     ),
     "round_started_timestamp_seconds": MetricDefinition(
         _CURRENT, "Time at which the round in progress began; absent once the round is over."
@@ -133,6 +190,20 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
         _TRAINING,
         "Epsilon that holds after all rounds, or +Inf; only if status.guarantee.caveat says that"
         " the budget's does not.",
+    ),
+    "training_epsilon_budget": MetricDefinition(
+        "spec of the training",
+        "Epsilon of spec.privacy.budget. It does not hold if training_epsilon_bound exists.",
+    ),
+    "training_epsilon_second_total": MetricDefinition(
+        _TRAINING,
+        "With shared noise, the most epsilon after all rounds if secure aggregation fails, or +Inf;"
+        " only once a participant without a site has reported the roster's terms.",
+    ),
+    "participant_missing": MetricDefinition(
+        _CURRENT,
+        "1 for a participant that is lost, held up or left out in this round, with the reason.",
+        ("participant", "reason"),
     ),
     "participant_attempt_failures": MetricDefinition(
         _CURRENT,
