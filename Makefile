@@ -33,16 +33,24 @@ run: .venv/ready ## Train a first model on this machine: three hospitals learn h
 
 FINETUNE = examples/02-lora-llm
 CLAIMS = $(foreach name,north south west,--claim $(name)=runs/data/$(name))
+TRAIN = .venv/bin/fedtrain run $(FINETUNE)/federation.yaml --out runs/specialties --jobs 3 $(CLAIMS)
+# Prints a line every 10 seconds while a command runs that has no progress of its own.
+WHILE = $(PYTHON) examples/waiting.py
 .PHONY: finetune
 finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospitals, on this machine
 	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
 		{ rm -r .venv && make --no-print-directory .venv/finetune; }
 	@echo "== three hospitals teach a language model the specialty of a diagnosis: $(FINETUNE)"
-	.venv/bin/python $(FINETUNE)/prepare.py runs/data
-	.venv/bin/fedtrain run $(FINETUNE)/federation.yaml --out runs/specialties --jobs 3 $(CLAIMS)
+	@$(WHILE) "writing the tables" .venv/bin/python $(FINETUNE)/prepare.py runs/data
+	$(TRAIN)
 	@rm -rf runs/specialties-model
-	.venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
-	.venv/bin/python $(FINETUNE)/ask.py runs/specialties-model runs/data/north/test.csv
+	@echo "== exporting the model: fedtrain export runs/specialties runs/specialties-model --merge"
+	@$(WHILE) exporting .venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
+	@echo "== asking the exported model: $(FINETUNE)/ask.py"
+	@$(WHILE) asking .venv/bin/python $(FINETUNE)/ask.py runs/specialties-model runs/data/north/test.csv
+	@echo "== was it worth it?"
+	@# The training has finished, so the same command only prints its result again.
+	@$(TRAIN) --quiet
 	@echo "docs:   docs/tutorial/finetune.md shows how to use your own model and data"
 
 .PHONY: private
@@ -56,13 +64,13 @@ private: .venv/private ## Train a private model and compare it with each hospita
 	@echo "docs:   docs/tutorial/sites.md trains the same model at separate sites"
 
 .venv/private: .venv/finetune
-	.venv/bin/python -m pip install --no-compile --disable-pip-version-check \
+	$(WHILE) installing .venv/bin/python -m pip install --no-compile --disable-pip-version-check \
 		-c constraints.txt -e '.[signing]'
 	@touch $@
 
 .venv/finetune: .venv/ready
 	@echo "== adding torch, Transformers and PEFT to .venv: a few gigabytes"
-	.venv/bin/python -m pip install --no-compile --disable-pip-version-check \
+	$(WHILE) installing .venv/bin/python -m pip install --no-compile --disable-pip-version-check \
 		-c constraints.txt -e '.[local,hub,recipes]' simple-icd-10-cm
 	@touch $@
 
@@ -70,9 +78,9 @@ private: .venv/private ## Train a private model and compare it with each hospita
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "$(PYTHON) is not Python 3.11 or newer; name another: make run PYTHON=python3.12"; exit 1; }
 	@echo "== making .venv: numpy, scikit-learn and the command fedtrain, without torch"
-	$(PYTHON) -m venv .venv
+	$(WHILE) installing $(PYTHON) -m venv .venv
 	@# Python compiles the few modules that a run imports; pip would compile all, for half a minute.
-	.venv/bin/python -m pip install --no-compile --disable-pip-version-check \
+	$(WHILE) installing .venv/bin/python -m pip install --no-compile --disable-pip-version-check \
 		-c constraints.txt -e '.[local]' scikit-learn
 	@touch $@
 

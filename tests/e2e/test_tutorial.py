@@ -37,7 +37,7 @@ def test_the_tutorial_ends_with_scores_and_a_model_that_classifies(tmp_path):
             print(f"$ {command}\n{output}({time.monotonic() - began:.0f} s)", flush=True)
             said[command.split()[1]] = output
 
-    rows = re.findall(r"^accuracy +(\w+) +([\d.]+) +([\d.]+) +([\d.]+)", said["watch"], re.M)
+    rows = re.findall(r"^(\w+) +\d+ +([\d.]+) +([\d.]+) +([\d.]+)", said["watch"], re.M)
     assert {name for name, *_ in rows} == HOSPITALS
     initial, alone, together = (sum(float(row[n]) for row in rows) for n in (1, 2, 3))
     assert initial < alone < together

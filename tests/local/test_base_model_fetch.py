@@ -1,5 +1,6 @@
 """`fedtrain run` fetches `model.base.hub`; a small server on this machine stands in for the hub."""
 
+import importlib
 import os
 import signal
 import sys
@@ -84,6 +85,17 @@ def test_only_weights_config_and_tokenizer_are_fetched_once_and_hashed(
     assert files_in(tmp_path / "second/base/hub") == MODEL
     assert first is not None
     assert (first.commit, first.digest) == (OLD, compute_digest(tmp_path / "second/base/hub"))
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_bars_appear_only_for_a_real_download_on_a_terminal(
+    hub: Mirror, tmp_path: Path, capsys: Any, monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+) -> None:
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    for is_cached in (False, True):
+        importlib.import_module("huggingface_hub.utils.tqdm").enable_progress_bars()
+        base_model.fetch_and_link(a_training(), RunDir(tmp_path), {})
+        assert ("Fetching" in capsys.readouterr().err) == (is_terminal and not is_cached)
 
 
 def test_a_revision_chooses_the_commit_and_shards_are_fetched(hub: Mirror, tmp_path: Path) -> None:

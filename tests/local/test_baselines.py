@@ -86,21 +86,21 @@ def test_alone_equals_a_federation_of_one_and_changes_nothing_else(
     assert not list(home.glob("alone*"))
     assert {folder.name for folder in (home / "state").iterdir()} == {"2-1", "3-1"}
 
-    row = [
-        "loss",
-        "a",
-        *(f"{a[column]['loss']:.4g}" for column in ("initial", "alone", "together")),
-    ]
+    scores = [f"{a[column]['loss']:.4g}" for column in ("initial", "alone", "together")]
     table, _, verdicts = result.stdout.partition("\nVerdict: ")
     assert "(untested): loss" in verdicts
-    lines = [line.split() for line in table.splitlines()]
-    assert lines[-7:-5] == [["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER"], row]
-    assert lines[-1][:4] == ["luck", "(mean", "over", "participants)"]
+    title, headers, first, _ = (line.split() for line in table.splitlines()[-4:])
+    assert (title[0], headers[3:6]) == ("loss", ["INITIAL", "ALONE", "TOGETHER"])
+    assert first[:5] == ["a", "30", *scores]
+    assert "luck" not in result.stdout.partition("Succeeded")[2]
     assert "initial model: loss=" in result.stdout
-    describe = [sys.executable, "-m", "fedoperator.cli", "describe", str(federation.out)]
+    hint = result.stdout.partition("all metrics and models: fedtrain ")[2].splitlines()[0]
+    describe = [sys.executable, "-m", "fedoperator.cli", *hint.split()]
     described = subprocess.run(describe, capture_output=True, text=True, check=True, timeout=60)
-    assert verdicts in described.stdout
-    assert row in [line.split() for line in described.stdout.splitlines()]
+    assert verdicts.splitlines()[0] in described.stdout
+    rows = [line.split() for line in described.stdout.splitlines()]
+    assert ["loss", "a", *scores] in rows
+    assert ["luck", "(mean", "over", "participants)"] in [row[:4] for row in rows]
 
 
 @pytest.mark.release

@@ -1,45 +1,39 @@
-"""Tests the table of a round's participants, which a terminal shows below the progress bar."""
+"""Tests the participants' bars, which a terminal shows below that of the rounds."""
 
 import io
-from datetime import UTC, datetime, timedelta
 
+import pytest
 import rich.console
 
-from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus, TaskStatus
 from fedoperator.local import progress_bar
+from fedoperator.report.activity import Row, View
+from fedtrain.contract import Role
 
-NOW = datetime(2026, 1, 1, tzinfo=UTC)
+
+def draw(view: View, width: int) -> list[str]:
+    console = rich.console.Console(file=(file := io.StringIO()), width=width, force_terminal=False)
+    console.print(*progress_bar.draw_view(view, width))
+    return file.getvalue().splitlines()
 
 
-def shown(*people: TaskStatus) -> list[str]:
-    names = [p.name for p in people]
-    record = FederatedRound(
-        name="digits-00003",
-        spec=RoundSpec(training="digits", round=3, invited=names),
-        status=RoundStatus(participants=list(people)),
+@pytest.mark.parametrize(("width", "filled"), [(80, 3), (140, 6)])
+def test_each_participant_has_a_bar_and_keeps_its_figures(width: int, filled: int) -> None:
+    figures = "loss 0.5123, 1,200 tokens/s, GPU 21.5 GiB"
+    row = Row(
+        name="north",
+        role=Role.TRAIN,
+        stage="training",
+        share=0.5,
+        steps="step 2290/4580",
+        figures=figures,
+        time="12m left",
     )
-    console = rich.console.Console(file=io.StringIO(), width=120, force_terminal=False)
-    # Print the table without markup, as `Console.info` does.
-    console.print(progress_bar.participant_table(record, NOW), markup=False)
-    assert isinstance(console.file, io.StringIO)
-    return [line.rstrip() for line in console.file.getvalue().splitlines()]
+    lines = draw(View(work="training", rows=[row], more=988), width)
+    assert lines[1].count("━") == filled
+    assert {*figures.split(), "2290/4580", "12m"} <= set(" ".join(lines).split())
+    assert lines[-1] == "and 988 more"
 
 
-def test_participants_with_problems_come_first_with_the_reason() -> None:
-    started = NOW - timedelta(seconds=42)
-    rows = shown(
-        TaskStatus(name="east", state="Reported", samples=120, seconds=3.25),
-        TaskStatus(name="north", state="Running", started_at=started),
-        TaskStatus(name="west", state="Retrying", attempt=2, reason="OOMKilled", message="[b] no"),
-    )
-    assert [row.split() for row in rows[1:]] == [
-        ["west", "Retrying", "2", "OOMKilled:", "[b]", "no"],
-        ["north", "Running", "1", "42"],
-        ["east", "Reported", "1", "3.2", "120"],
-    ]
-
-
-def test_a_thousand_participants_are_shortened_to_a_dozen() -> None:
-    rows = shown(*(TaskStatus(name=f"site-{n}") for n in range(1000)))
-    assert len(rows) == progress_bar.MAX_ROWS + 2
-    assert rows[-1] == "and 988 more"
+def test_a_problem_is_shown_as_text() -> None:
+    row = Row(name="west", role=Role.ALONE, stage="retrying", problem="[b] no\x1b[2J")
+    assert r"[b] no\x1b[2J" in draw(View(work="training", rows=[row]), 120)[1]

@@ -38,10 +38,10 @@ def test_every_round_has_its_line_and_its_record(undisturbed: Any) -> None:
     assert [record["spec"]["round"] for record in undisturbed.records] == [0, 1, 2, 3]
 
 
-def test_a_round_is_announced_after_the_result_of_the_one_before(undisturbed: Any) -> None:
+def test_only_the_first_round_is_announced(undisturbed: Any) -> None:
     said = (undisturbed.folder / "said").read_text()
     order = re.findall(r"^round (\d(?:/3)?) ", said, re.M)
-    assert order == ["1", "1/3", "2", "2/3", "3", "3/3"]
+    assert order == ["1", "1/3", "2/3", "3/3"]
 
 
 def test_run_again_it_is_done_at_once(copied: Any) -> None:

@@ -216,4 +216,4 @@ def test_describe_names_the_base_model_and_who_still_trains_alone():
     training = cluster.training.model_copy(update={"status": status})
     lines = list(describe.summarize(training, [cluster.round()], "here", "digits", False))
     assert "Base model:  org/model at commit abc123" in lines
-    assert "Baseline:    training each participant alone, 0 of 3 done" in lines
+    assert "Now:         training each participant alone, 0 of 3 done" in lines

@@ -55,12 +55,10 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
     assert (north.model / "model.safetensors").exists()
     assert 0 < north.epsilon <= 8
     assert (south.adapted, south.model, list(south.errors)) == ({}, None, ["adapted"])
-    lines = result.stdout.splitlines()
-    rows = [line.split() for line in lines]
-    assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER", "ADAPTED", "EPSILON"] in rows
     assert main.main(["describe", str(federation.out)]) == 0
     described = capsys.readouterr().out
-    assert next(line for line in lines if line.startswith("METRIC")) in described
+    rows = [line.split() for line in described.splitlines()]
+    assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER", "ADAPTED", "EPSILON"] in rows
     assert "north  better alone (untested): loss" in described
     assert "better alone (untested): loss" in LocalRun(federation.out)._repr_html_()
     assert "nothing to compare" not in described
@@ -68,6 +66,8 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
         f"{own['loss']:.4g}" for own in (north.initial, north.alone, north.together, north.adapted)
     ]
     assert ["loss", "north", *shown] in [row[:-1] for row in rows]
+    assert " ".join(["north 400", *shown[:3], "better alone"]) in " ".join(result.stdout.split())
+    assert "applies only to the shared model" in result.stdout
     assert "south has no result for adapted: ScriptFailed: ValueError: Erika" in result.stdout
 
     secrets = ["Erika", *(str(own["loss"])[:7] for own in (north.alone, north.adapted))]

@@ -29,13 +29,15 @@ def add_flag(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def format_scores(found: Source, training: Training, options: argparse.Namespace) -> list[str]:
-    """The table that `fedtrain run` ends with, or why this user cannot see it. It is empty unless
-    the training has succeeded with private scores."""
+def format_scores(
+    found: Source, training: Training, options: argparse.Namespace, *, is_short: bool = False
+) -> list[str]:
+    """The table of all scores, or the short one that `fedtrain run` ends with, or why this user
+    cannot see it. It is empty unless the training has succeeded with private scores."""
     if options.no_private_scores or training.status.phase != "Succeeded":
         return []
     if isinstance(found, LocalSource):
-        return console.format_local_figures(training, found.folder)
+        return console.format_local_figures(training, found.folder, is_short=is_short)
     assert isinstance(found, ClusterSource)
     owners = [one for one in training.spec.participants if one.scratch and one.site is None]
     if not owners or not local_figures.has_figures(training.spec):
@@ -50,6 +52,8 @@ def format_scores(found: Source, training: Training, options: argparse.Namespace
             escape.line(f"The private scores were not read: {error}"),
             f"Whoever may mount the participants' scratch claims sees them with `{command}`.",
         ]
+    if is_short:
+        return console.format_closing_figures(training, figures)
     source = "These metrics never reached the coordinator; they were read from the scratch claims."
     export = hints.format_export(training, options.name, flags)
     return console.format_figures(

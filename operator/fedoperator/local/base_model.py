@@ -5,13 +5,17 @@ downloaded, so scripts get `base/hub` in --out instead, which links to the fetch
 A participant's own copy is linked in the same way. Scripts thus see exactly what the digest covers.
 """
 
+import contextlib
 import shutil
-from collections.abc import Iterable, Mapping
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes
 from fedoperator.local import console
 from fedoperator.rounds import continuation
 from fedoperator.runtime.run_directory import RunDir
@@ -85,10 +89,13 @@ def _download(
     except ImportError as error:
         remedy = "pip install huggingface_hub"
         raise UsageError(f"{_FIELD}.hub: needs the package huggingface_hub; {remedy}") from error
-    if quiet:
+    cache = Path(constants.HF_HUB_CACHE, f"models--{name.replace('/', '--')}")
+    has_bars = not quiet and sys.stderr.isatty() and not _has_weights(cache)
+    if not has_bars:
         disable_progress_bars()
     try:
-        return hub_download.fetch(name, revision, digest, early=early)
+        with console.Console(quiet=quiet).waiting(_follow_cache(name, cache, has_bars=has_bars)):
+            return hub_download.fetch(name, revision, digest, early=early)
     except OSError as error:
         remedy = "set HF_HUB_CACHE to another folder"
         raise UsageError(f"{_FIELD}.hub: {name} cannot be cached ({error}); {remedy}") from error
@@ -103,6 +110,26 @@ def _download(
             ),
         }
         raise UsageError(f"{error}{remedies.get(error.reason, '')}") from error
+
+
+def _has_weights(cache: Path) -> bool:
+    return any(cache.glob("snapshots/*/*.safetensors")) and not any(cache.glob("*/*.incomplete"))
+
+
+def _follow_cache(name: str, cache: Path, *, has_bars: bool) -> Callable[[], str]:
+    """A function that describes the download, unless the library's own bars are moving."""
+    known, grown_at = 0, time.monotonic()
+
+    def describe() -> str:
+        nonlocal known, grown_at
+        with contextlib.suppress(OSError):  # a file was renamed, because it is complete
+            if (size := sum(file.stat().st_size for file in cache.glob("blobs/*"))) != known:
+                known, grown_at = size, time.monotonic()
+        if has_bars and time.monotonic() - grown_at < console.LONGEST_SILENCE:
+            return ""
+        return f"fetching and checking the base model {name}, {format_bytes(known)} in the cache"
+
+    return describe
 
 
 def _link_files(source: Path, names: Iterable[str], target: Path) -> None:

@@ -1,17 +1,23 @@
-"""The output of `fedtrain run`: a line for each event, and on a terminal a progress bar."""
+"""The output of `fedtrain run`: a line for each event, and on a terminal progress bars."""
 
 import sys
+import threading
+import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import ClassVar
 
-from fedoperator.api.round import FederatedRound
+from fedoperator.api.round import FederatedRound, RoundStatus
+from fedoperator.api.site import ConsentState
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, join_first, seconds_between
-from fedoperator.report import baselines_table, scores_table
+from fedoperator.report import activity, baselines_table, closing_table, scores_table
+from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import (
     contributions,
     evaluation,
@@ -23,10 +29,14 @@ from fedoperator.rounds.plan import Event
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts import gain, gain_text, guarantee
+from fedoperator.verdicts import gain, gain_text, guarantee, main_metric
 from fedtrain.contract import ANSWERS_FOLDER, Role, format_epsilon, training_folder
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
+LONGEST_SILENCE = 8.0
+"""Seconds without output after which a line says what is going on. Callers tick every second or
+so, which makes a line at least every 10 seconds."""
+_TICK_SECONDS = 0.5
 
 
 class Console:
@@ -35,8 +45,16 @@ class Console:
     is_animated: ClassVar[bool] = False
     """Whether `refresh` should be called regularly, even while nothing changes."""
 
-    def __init__(self, *, quiet: bool = False) -> None:
+    def __init__(self, *, quiet: bool = False, clock: Callable[[], float] = time.monotonic) -> None:
         self._quiet = quiet
+        self._clock = clock
+        self._began = self._printed_at = clock()
+        self._lock = threading.RLock()
+        self._describe: Callable[[], activity.View | None] = lambda: None
+        self._describe_wait: Callable[[], str] = str
+        """What the command itself waits for, which is shown instead of the training's work."""
+        self._has_explained = False
+        self._consents: Mapping[str, ConsentState] | None = None
         self._printed_problems = deque[tuple[str, str]](maxlen=1000)
         """Reasons and causes of the problems that `Console` has already printed."""
 
@@ -58,11 +76,69 @@ class Console:
         """Print even if quiet, keeping line breaks; participants' text must be escaped first."""
         self._print(escape.lines(line))
 
-    def refresh(self, training: Training, record: FederatedRound | None = None) -> None:
-        """Redraw the progress display. `record` is the round in progress, if known."""
+    def refresh(
+        self,
+        training: Training,
+        records: Sequence[FederatedRound] = (),
+        sites: Sequence[SiteView] = (),
+        *,
+        is_active: bool = True,
+    ) -> None:
+        """Show a training's state, given its last two rounds and its sites."""
+        self._describe = lambda: activity.describe(
+            training, records, datetime.now(UTC), sites, is_active=is_active
+        )
+        if sites and not training.status.terminal:
+            self._announce_consents(activity.list_consents(sites))
+        self.tick()
+
+    def tick(self, wait: str = "") -> None:
+        """Say what is going on, or the given `wait`, if nothing has been printed for a while."""
+        wait = wait or self._describe_wait()
+        with self._lock:
+            if self._quiet or self._clock() - self._printed_at < LONGEST_SILENCE:
+                return
+            view = None if wait else self._describe()
+            self._explain(view)
+            if text := view.format_line() if view else wait:
+                minutes, seconds = divmod(int(self._clock() - self._began), 60)
+                self.info(f"[{minutes}:{seconds:02}] {text}")
+
+    @contextmanager
+    def waiting(self, text: str | Callable[[], str] = "") -> Iterator[None]:
+        """Tick from a thread while the block runs, with `text` in place of the training's work."""
+        is_over = threading.Event()
+
+        def keep_ticking() -> None:
+            while not is_over.wait(_TICK_SECONDS):
+                self.tick()
+
+        thread = threading.Thread(target=keep_ticking, daemon=True)
+        before = self._describe_wait
+        self._describe_wait = text if callable(text) else lambda: text
+        thread.start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
+            self._describe_wait = before
 
     def close(self) -> None:
-        """Remove the progress bar before the last line is printed."""
+        """Stop showing the training's work, before the last line is printed."""
+        self._describe = lambda: None
+
+    def _explain(self, view: activity.View | None) -> None:
+        if view is not None and view.note and not self._has_explained:
+            self._has_explained = True
+            self.info(view.note)
+
+    def _announce_consents(self, consents: Mapping[str, ConsentState]) -> None:
+        before, self._consents = self._consents, consents
+        if before is None:  # those given before this command started are no news
+            before = {name: answer for name, answer in consents.items() if answer == "Given"}
+        for line in activity.describe_answers(before, consents):
+            self.info(line)
 
     def _shorten_repeats(self, line: str) -> str:
         """Reduce problems that were already printed to their reason."""
@@ -72,19 +148,21 @@ class Console:
         return line
 
     def _print(self, line: str) -> None:
-        print(line, flush=True)
+        with self._lock:
+            print(line, flush=True)
+            self._printed_at = self._clock()
 
     def _print_warning(self, line: str) -> None:
-        print(escape.line(line), file=sys.stderr, flush=True)
+        with self._lock:
+            print(escape.line(line), file=sys.stderr, flush=True)
 
 
 class LiveConsole(Console):
-    """Prints above a progress bar. `clock` refreshes it from a thread, which is unsafe in a process
-    that forks."""
+    """Prints above progress bars until it is closed, and then like a `Console`."""
 
     is_animated = True
 
-    def __init__(self, *, clock: bool = False) -> None:
+    def __init__(self) -> None:
         super().__init__()
         import rich.progress
 
@@ -92,24 +170,31 @@ class LiveConsole(Console):
 
         self._bar = progress_bar.ProgressBar(
             rich.progress.TextColumn("{task.description}", markup=False),
-            rich.progress.BarColumn(),
+            rich.progress.BarColumn(bar_width=20),
             rich.progress.TextColumn("{task.fields[details]}", markup=False),
             rich.progress.TimeElapsedColumn(),
-            auto_refresh=clock,
+            auto_refresh=False,
             transient=True,
         )
         self._task = self._bar.add_task("", total=1, details="")
-        self._bar.start()
+        if self._bar.console.is_interactive:  # TERM=dumb cannot redraw
+            self._bar.start()
 
-    def refresh(self, training: Training, record: FederatedRound | None = None) -> None:
+    def refresh(
+        self,
+        training: Training,
+        records: Sequence[FederatedRound] = (),
+        sites: Sequence[SiteView] = (),
+        *,
+        is_active: bool = True,
+    ) -> None:
         status, spec = training.status, training.spec
         counts = status.participants
         published = status.global_model.round if status.global_model else 0
         part = counts.reported / counts.invited if counts.invited else 0.0
         done = published if published >= status.round else published + part * 0.9
         metric = status.score.rpartition("=")[0]
-        score = Totals.from_training(training).annotate(status.score, metric)
-        details = [f"{status.reported} reported" if counts.invited else "", score]
+        details = [Totals.from_training(training).annotate(status.score, metric)]
         if status.epsilon:
             details.append(guarantee.judge_training(training).annotate(f"epsilon {status.epsilon}"))
         position = f"round {status.round}/{spec.rounds}"
@@ -117,29 +202,44 @@ class LiveConsole(Console):
             self._task,
             description=status.phase if spec.only_evaluates else f"{position} {status.phase}",
             total=spec.rounds or None,
-            completed=done,
+            completed=min(done, spec.rounds * 0.999),  # the clock of a full bar would stop
             details=_join(*details),
         )
-        self._bar.record = record
-        self._bar.refresh()
+        super().refresh(training, records, sites, is_active=is_active)
+
+    def tick(self, wait: str = "") -> None:
+        wait = wait or self._describe_wait()
+        with self._lock:
+            if not self._bar.live.is_started:
+                return super().tick(wait)
+            if wait:
+                self._bar.update(self._task, description=escape.line(wait), details="")
+            self._bar.view = None if wait else self._describe()
+            self._explain(self._bar.view)
+            return self._bar.refresh()
+
+    def close(self) -> None:
+        with self._lock:
+            super().close()
+            if self._bar.live.is_started:
+                self._bar.stop()
 
     def _print_warning(self, line: str) -> None:
         self._print(escape.line(line))
 
-    def close(self) -> None:
-        self._bar.stop()
-
     def _print(self, line: str) -> None:
-        self._bar.console.print(line, markup=False, highlight=False, soft_wrap=True)
-        self._bar.refresh()
+        with self._lock:
+            self._bar.console.print(line, markup=False, highlight=False, soft_wrap=True)
+            self._bar.refresh()
+            self._printed_at = self._clock()
 
 
-def create(*, quiet: bool, clock: bool = False) -> Console:
-    """The output for a run: a progress bar if standard output is a terminal, else plain lines."""
+def create(*, quiet: bool) -> Console:
+    """The output for a run: progress bars if standard output is a terminal, else plain lines."""
     if quiet or not sys.stdout.isatty():
         return Console(quiet=quiet)
     try:
-        return LiveConsole(clock=clock)
+        return LiveConsole()
     except ImportError:
         return Console()
 
@@ -162,8 +262,7 @@ def format_round(record: FederatedRound, rounds: int) -> str:
     excluded = list(quarantine.list_excluded(record))
     return _join(
         f"round {number}/{rounds}  accepted {len(tasks) - len(missing)}/{len(tasks)}",
-        Totals.from_round(status).format(),
-        f"worst {status.worst}" if status.worst else "",
+        _format_score(status),
         f"without {join_first(missing, 5)}" if missing else "",
         evaluation.describe_missed(status.evaluation),
         f"quarantined {join_first(excluded, 5)}" if excluded else "",
@@ -171,30 +270,51 @@ def format_round(record: FederatedRound, rounds: int) -> str:
     )
 
 
+def _format_score(status: RoundStatus) -> str:
+    """The round's main metric, or its training loss if it was not evaluated."""
+    if status.metrics:
+        return _keep_main(Totals.from_round(status), status.score).format()
+    loss = status.training_metric("loss")
+    return "" if loss is None else f"training loss {loss:.4g}"
+
+
+def _keep_main(totals: Totals, score: str) -> Totals:
+    """Only the metric of `score`, which is the one that kubectl shows."""
+    named = [name for name in totals.metrics if name == score.rpartition("=")[0]]
+    names = named or main_metric.rank([totals.metrics])[:1]
+    return replace(totals, metrics={name: totals.metrics[name] for name in names})
+
+
 def format_success(training: Training) -> str:
-    status = training.status
-    metrics = Totals.from_training(training).format() + status.metrics_note
+    """The outcome, with all metrics unless a table of baselines follows."""
+    status, totals = training.status, Totals.from_training(training)
+    totals = _keep_main(totals, status.score) if training.spec.baselines else totals
+    metrics = totals.format() + status.metrics_note
     return _join(": ".join(contributions.split_success(status)), metrics)
 
 
 def format_result(
-    training: Training, exchange: Path, last: FederatedRound | None = None, own: Sequence[str] = ()
+    training: Training,
+    exchange: Path,
+    last: FederatedRound | None = None,
+    own: Sequence[str] = (),
+    places: Sequence[str] = (),
 ) -> str:
     """The closing lines of a successful run: metrics, duration, model and baselines. With
     `rounds: 0`, they end with the participants' scores in the round `last`. `own` is from
-    `format_local_figures`."""
+    `format_local_figures`, and `places` say where to find more."""
     status, model = training.status, training.status.global_model
     summary = _join(
         format_success(training), _format_elapsed(status.started_at, status.finished_at)
     )
     location = [f"model: {exchange / model.path}", f"digest: {model.digest}"] if model else []
-    if training.spec.budget is not None:
+    if training.spec.budget is not None and not own:
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
         location.append(f"metrics and errors stay private; read them in {files}")
     scores = scores_table.format_lines(scores_table.tabulate(training, [last]))
-    baselines = own or format_baselines(training)
+    baselines = own or format_closing(training)
     caveats = guarantee.judge_training(training).explain()
-    return "\n".join([summary, *location, *baselines, *scores, *caveats])
+    return "\n".join([summary, *location, *places, *baselines, *scores, *caveats])
 
 
 def format_answers(training: Training, folder: RunDir) -> list[str]:
@@ -205,7 +325,9 @@ def format_answers(training: Training, folder: RunDir) -> list[str]:
     return [f"sample answers: {join_first(found, 3)}"] if found else []
 
 
-def format_local_figures(training: Training, folder: RunDir) -> list[str]:
+def format_local_figures(
+    training: Training, folder: RunDir, *, is_short: bool = False
+) -> list[str]:
     """The comparison that a privacy budget keeps from the coordinator, for the participants that
     ran on this machine, with their errors."""
     if not local_figures.has_figures(training.spec):
@@ -215,7 +337,65 @@ def format_local_figures(training: Training, folder: RunDir) -> list[str]:
         f"folders, in {folder.scratch('')}."
     )
     found = local_figures.read_figures(folder.root)
+    if is_short:
+        return format_closing_figures(training, found)
     return format_figures(training, found, source, lambda _, at: str(at))
+
+
+def format_details_hint(training: Training, name: str) -> list[str]:
+    """The command for what the closing table leaves out. `name` is quoted for a shell."""
+    has_table = training.spec.baselines or local_figures.has_figures(training.spec)
+    return [escape.line(f"all metrics and models: fedtrain describe {name}")] if has_table else []
+
+
+def format_closing(training: Training) -> list[str]:
+    """status.baselines in short: one metric, and the verdict."""
+    rows, gains = gain.list_measured(training), gain.judge_training(training)
+    if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
+        return format_baselines(training)
+    table = closing_table.format_table(rows, baselines_table.list_columns(training), gains, metric)
+    notes = map(escape.line, baselines_table.list_caveats(training, baselines_table.TERMINAL_ROWS))
+    return [*table, *notes, *closing_table.format_verdict(gains, metric)]
+
+
+def format_closing_figures(
+    training: Training, found: Mapping[str, local_figures.LocalFigures]
+) -> list[str]:
+    """`format_figures` in short: one metric, what epsilon covers, and the verdict."""
+    gains, errors = gain.judge_all(found, training.spec), _list_errors(found)
+    missing = local_figures.explain_missing(training.spec, found)
+    if (metric := closing_table.choose_metric(found, gains, training.spec)) is None:
+        return [*errors, *missing] if errors else []
+    columns = _list_columns(found)
+    if {"initial", "alone"}.intersection(columns):
+        columns = [column for column in columns if column != "adapted"]
+    spent = [own.epsilon for own in found.values() if own.epsilon is not None]
+    epsilon = "Epsilon"
+    if spent:
+        epsilon = guarantee.judge_training(training).annotate(
+            f"Epsilon {format_epsilon(max(spent))}"
+        )
+    scope = f"{epsilon} applies only to the shared model (TOGETHER), and not to these scores."
+    table = closing_table.format_table(found, columns, gains, metric)
+    noise = _explain_noise(columns)
+    return [*table, scope, *noise, *errors, *closing_table.format_verdict(gains, metric), *missing]
+
+
+def _list_columns(found: Mapping[str, local_figures.LocalFigures]) -> list[str]:
+    return [c for c in local_figures.COLUMNS if any(getattr(f, c) for f in found.values())]
+
+
+def _explain_noise(columns: Sequence[str]) -> list[str]:
+    private = " and ".join(column.upper() for column in ("alone", "adapted") if column in columns)
+    return [f"The models under {private} were trained without noise."] if private else []
+
+
+def _list_errors(found: Mapping[str, local_figures.LocalFigures]) -> list[str]:
+    return [
+        escape.line(f"{name} has no result for {column}: {error}")
+        for name, own in found.items()
+        for column, error in own.errors.items()
+    ]
 
 
 def format_figures(
@@ -226,7 +406,7 @@ def format_figures(
 ) -> list[str]:
     """The participants' figures as a table. `source` says where they were read, and `locate_model`
     how to get a participant's adapted model."""
-    columns = [c for c in local_figures.COLUMNS if any(getattr(f, c) for f in found.values())]
+    columns = _list_columns(found)
     metrics = sorted({name for own in found.values() for c in columns for name in getattr(own, c)})
     rows = [
         [
@@ -246,18 +426,12 @@ def format_figures(
         lines += ["", title]
         lines += align_columns(("metric", "participant", *columns, "epsilon"), rows)
         lines.append(source)
-    if private := [column for column in ("alone", "adapted") if column in columns]:
-        lines.append(
-            "Epsilon applies only to the shared model (TOGETHER). The models under "
-            f"{' and '.join(map(str.upper, private))} were trained without noise."
-        )
+    for sentence in _explain_noise(columns):
+        lines.append(f"Epsilon applies only to the shared model (TOGETHER). {sentence}")
     for name, own in found.items():
         if own.model is not None:
             lines.append(f"adapted model of {name}: {locate_model(name, own.model)}")
-        lines += [
-            escape.line(f"{name} has no result for {column}: {error}")
-            for column, error in own.errors.items()
-        ]
+    lines += _list_errors(found)
     missing = local_figures.explain_missing(training.spec, found) if lines else ()
     return [*lines, *format_gains(gain.judge_all(found, training.spec)), *missing]
 

@@ -13,6 +13,8 @@ from typing import Any
 from fedoperator.api.activity import Activity
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
+from fedoperator.client import site_reader
+from fedoperator.client.training_reader import LocalSource
 from fedoperator.common.errors import UsageError
 from fedoperator.local import (
     base_model,
@@ -29,10 +31,11 @@ from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
+from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import activity, resident_pods, training_status
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.plan import Event, Plan
+from fedoperator.rounds.plan import Plan
 from fedoperator.runtime import gpu_discovery, gpu_sharing, progress_files
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway import notice_files, site_offers
@@ -185,7 +188,8 @@ class Runner:
         self._tracker = tracking
         self._console = output
         self._rounds: dict[int, FederatedRound] = {}
-        self._unannounced: dict[int, Event] = {}
+        self._sites: list[SiteView] = []
+        self._sites_read_at = -math.inf
         self._activity: Activity | None = None
         """Newer than that in the status, and with all tasks."""
         self._deleted_before = 0
@@ -214,9 +218,9 @@ class Runner:
             plan = self._decide()
             changed |= self._commit(plan)
             status = self._training.status.replace(activity=self._activity)
-            self._console.refresh(
-                self._training.replace(status=status), self._get_round(status.round)
-            )
+            records = map(self._get_round, range(max(0, status.round - 1), status.round + 1))
+            shown = self._training.replace(status=status)
+            self._console.refresh(shown, list(filter(None, records)), self._view_sites())
             self._tracker.forward_output()
             if changed:
                 signals.wait(_BUSY_INTERVAL)
@@ -231,6 +235,13 @@ class Runner:
         first = self._suspension.describe_resume()
         self._console.warn(f"stopped by {name}; {first}{', then ' * bool(first)}{RESUME_HINT}")
         return 128 + signals.received[0]
+
+    def _view_sites(self) -> list[SiteView]:
+        if self._gateway is not None and time.monotonic() - self._sites_read_at >= _MAX_INTERVAL:
+            source = LocalSource(self._run_dir, str(self._run_dir.root))
+            self._sites, _ = site_reader.view_training(source, self._training)
+            self._sites_read_at = time.monotonic()
+        return self._sites
 
     def _report_suspension(self, limit: timedelta, signals: Signals) -> None:
         """Say once that the work has stopped here, and then at which sites it has."""
@@ -323,18 +334,12 @@ class Runner:
         # The closing line gives the cause of a failure, so don't print it twice.
         failure = plan.status.message if plan.status.phase == "Failed" else ""
         for event in plan.events:
-            if event.reason == "RoundStarted":
-                self._unannounced[plan.status.round] = event
-            elif event.reason == "Suspended":
+            if event.reason == "RoundStarted" and plan.status.round > 1:
+                continue  # the line of the round before says as much
+            if event.reason == "Suspended":
                 continue  # the exact way to resume is printed once the work has stopped
-            elif (event.cause or event.message) not in failure:
+            if (event.cause or event.message) not in failure:
                 self._console.print_event(event)
-        # A model is evaluated while the next round trains. Announce that round only after the
-        # previous one's result, so that the output reads in order.
-        for number in list(self._unannounced):
-            previous = self._get_round(number - 1) if number > 1 else None
-            if previous is None or console.is_round_complete(previous):
-                self._console.print_event(self._unannounced.pop(number))
 
     def _delete_old_rounds(self, before: int) -> None:
         """Delete all FederatedRounds below `before`, including those from earlier runs."""
@@ -346,14 +351,17 @@ class Runner:
         """If the run should end, print its closing line and return the exit code."""
         status = self._training.status
         if status.terminal:
-            self._executor.drain(_DRAIN_SECONDS)
+            with self._console.waiting("waiting for the participants' processes to exit"):
+                self._executor.drain(_DRAIN_SECONDS)
         if status.phase == "Succeeded":
             self._console.close()
             last = self._get_round(status.round)
-            own = console.format_local_figures(self._training, self._run_dir)
-            result = console.format_result(self._training, self._run_dir.exchange, last, own)
-            answers = console.format_answers(self._training, self._run_dir)
-            self._console.print_result("\n".join([result, *answers]))
+            training, folder = self._training, self._run_dir
+            own = console.format_local_figures(training, folder, is_short=True)
+            places = console.format_answers(training, folder)
+            places += console.format_details_hint(training, shlex.quote(str(folder.root)))
+            result = console.format_result(training, folder.exchange, last, own, places)
+            self._console.print_result(result)
             return 0
         if status.phase == "Failed":
             self._console.close()

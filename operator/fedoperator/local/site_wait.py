@@ -72,6 +72,7 @@ def wait_for_sites(
     on afterward passes `is_resumed`, which ends the wait without a report.
     """
     began, has_printed, were_busy = time.monotonic(), False, set[str]()
+    what = "fetch the final model" if phase == "Succeeded" else "stop"
     while True:
         gateway.poll()
         if is_resumed is not None and (is_resumed() or signals.received):
@@ -83,12 +84,15 @@ def wait_for_sites(
         if (is_current and not awaited) or signals.received or waited >= limit.total_seconds():
             break
         if is_current and not has_printed and waited >= _QUIET_SECONDS:
-            what = "fetch the final model" if phase == "Succeeded" else "stop"
             names = join_first(awaited, _MAX_NAMES)
             # The console would escape the no-break spaces in a duration.
             most = " ".join(format_duration(limit.total_seconds()).split())
             output.info(f"waiting up to {most} for {names} to {what}; Ctrl-C ends the wait")
             has_printed = True
+        if has_printed:
+            output.tick(f"waiting for {join_first(awaited, _MAX_NAMES)} to {what}")
+        else:
+            output.tick("telling the sites")
         signals.wait(_POLL_INTERVAL)
     if not is_current:
         output.warn(f"the sites have not been told; {_RERUN}")

@@ -3,6 +3,7 @@
 import abc
 import warnings
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
@@ -18,6 +19,7 @@ from fedoperator.notebook import html
 from fedoperator.notebook import model as models
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
+from fedoperator.report import activity
 from fedoperator.rounds.totals import Totals
 from fedoperator.verdicts import gain, gain_text, guarantee
 
@@ -153,7 +155,20 @@ class Run(abc.ABC):
         training = self._get_training()
         caveats = guarantee.judge_training(training).explain()
         rounds = table(self.name, training.status, self.rounds)
-        return rounds + html.paragraphs(caveats) + self._render_verdicts(training)
+        now = self._render_activity(training)
+        return rounds + now + html.paragraphs(caveats) + self._render_verdicts(training)
+
+    def _render_activity(self, training: Training) -> str:
+        if training.status.terminal or not self._source.is_active:
+            return ""
+        last = training.status.round
+        found = (self._source.get_round(training, n) for n in range(max(0, last - 1), last + 1))
+        view = activity.describe(training, list(filter(None, found)), datetime.now(UTC))
+        if view is None:
+            return ""
+        rows = [row.cells for row in view.rows]
+        tasks = html.table(view.headline, view.end, activity.HEADERS, rows, (view.more, "tasks"))
+        return tasks + html.paragraphs(filter(None, [view.note]))
 
     def _render_verdicts(self, training: Training) -> str:
         return render_gains(gain.judge_training(training))

@@ -26,7 +26,7 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
     baselines, spec = training.status.baselines, training.spec
     if baselines is None:
         return None
-    columns = [c for c in COLUMNS if c == "together" or c.capitalize() in spec.baselines]
+    columns = list_columns(training)
     participants = baselines.participants
     listed: list[tuple[str, Scores]] = [(row.name, row) for row in participants[:limit]]
     metrics = sorted({name for row in participants for c in columns for name in getattr(row, c)})
@@ -35,9 +35,7 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
         for metric in metrics
         for name, scores in [*listed, *_list_total(baselines, metric)]
     ]
-    notes = list(_explain_gaps(baselines, columns, limit))
-    if "alone" in columns and training.status.abandoned_rounds:
-        notes.append("Training alone includes the rounds that the federation abandoned.")
+    notes = [*list_caveats(training, limit), *_explain_gaps(baselines, columns, limit)]
     if not rows and not notes and baselines.round:
         if spec.budget is not None and spec.evaluator is None:
             notes.append(
@@ -55,6 +53,21 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
     )
 
 
+def list_columns(training: Training) -> list[str]:
+    return [c for c in COLUMNS if c == "together" or c.capitalize() in training.spec.baselines]
+
+
+def list_caveats(training: Training, limit: int) -> Iterator[str]:
+    """Which results of the first `limit` participants are missing, or not quite comparable."""
+    columns = list_columns(training)
+    for row in (training.status.baselines or Baselines()).participants[:limit]:
+        for column in columns:
+            if column in row.missing:
+                yield f"{row.name} has no result for {column}: {row.missing[column]}"
+    if "alone" in columns and training.status.abandoned_rounds:
+        yield "Training alone includes the rounds that the federation abandoned."
+
+
 def _list_total(baselines: Baselines, metric: str) -> list[tuple[str, Scores]]:
     """The row below several participants, with a name that none of them can have."""
     if len(baselines.participants) < 2:
@@ -70,10 +83,6 @@ def format_value(value: float | None) -> str:
 
 def _explain_gaps(baselines: Baselines, columns: list[str], limit: int) -> Iterator[str]:
     participants = baselines.participants
-    for row in participants[:limit]:
-        for column in columns:
-            if column in row.missing:
-                yield f"{row.name} has no result for {column}: {row.missing[column]}"
     if len(participants) > limit:
         yield f"{len(participants) - limit} more participants are in status.baselines."
     counts = {sum(len(getattr(row, column)) for column in columns) for row in participants}

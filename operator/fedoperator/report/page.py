@@ -50,6 +50,8 @@ def render(
     buttons = Raw(forms.render_suspend(live, training)) if live and is_active else None
     badge = state.render_badge(training, is_active=is_active)
     parts = list(_list_sections(figures, sites, sites_error))
+    if is_active and (now := state.render_activity(figures, sites)):
+        parts.insert(0, ("now", "Now", now))
     body = [
         state.render(figures, steps, buttons, is_active=is_active),
         _render_answers(figures),

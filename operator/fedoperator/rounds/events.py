@@ -61,6 +61,8 @@ def build_events(
         found.append(Event(reason=after.reason, message=after.message, warning=True))
     if not any(event.reason in absence.AWAITS_CONSENT for event in found):
         found.extend(_consent_events(rounds_before, rounds_after))
+    if before.phase == "Blocked" and after.phase not in ("Blocked", "Suspended", "Failed"):
+        found.append(Event(reason="Unblocked", message=f"no longer blocked by {before.reason}"))
     if before.phase == "Suspended" and after.phase != "Suspended":
         found.append(Event(reason="Resumed", message=f"resuming round {after.round}"))
     if after.phase != before.phase and after.phase in ("Suspended", "Succeeded"):

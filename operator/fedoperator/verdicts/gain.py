@@ -130,15 +130,19 @@ def judge_all(rows: Mapping[str, Measured], goal: Goal, totals: Measured | None 
     return Gains(participants=ranked, unknown=unknown if has_rivals else [], overall=overall)
 
 
-def judge_training(training: Training) -> Gains:
-    """The verdicts that follow from status.baselines."""
-    baselines = training.status.baselines or Baselines()
-    rows = {
+def list_measured(training: Training) -> dict[str, Measured]:
+    """The participants' scores in status.baselines."""
+    return {
         row.name: Measured(
             initial=row.initial, alone=row.alone, together=row.together, records=row.records or {}
         )
-        for row in baselines.participants
+        for row in (training.status.baselines or Baselines()).participants
     }
+
+
+def judge_training(training: Training) -> Gains:
+    """The verdicts that follow from status.baselines."""
+    baselines, rows = training.status.baselines or Baselines(), list_measured(training)
     counted = [name for name in baselines.from_counts.together if baselines.has_totals(name)]
     totals = {
         model: getattr(baselines.mean, model)

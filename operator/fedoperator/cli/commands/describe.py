@@ -22,7 +22,7 @@ from fedoperator.common.formatting import (
     seconds_between,
 )
 from fedoperator.local import console
-from fedoperator.report import scores_table
+from fedoperator.report import activity, scores_table
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import (
@@ -89,6 +89,10 @@ def run(options: argparse.Namespace) -> int:
         training, records, found.location, options.name, interrupted, flags, sites
     ):
         print(escape.line(line))
+    if not interrupted and (view := activity.describe(training, records, datetime.now(UTC))):
+        _print_section(activity.HEADERS, [row.cells for row in view.rows])
+        if view.more:
+            print(f"and {view.more} more")
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
     _print_section(_ROUND_HEADERS, [_round_row(record) for record in shown])
     _print_baselines(training, found, options)
@@ -141,7 +145,7 @@ def _print_sites(sites: Sequence[SiteView], limit: int) -> None:
 def _print_baselines(
     training: Training, source: training_reader.Source, options: argparse.Namespace
 ) -> None:
-    """Print the table that `fedtrain run` ends with."""
+    """Print all scores, of which `fedtrain run` ends with one."""
     if own := private_scores.format_scores(source, training, options):
         print("\n".join(own))
         if training.spec.evaluator is None:  # whose scores are not private
@@ -166,9 +170,11 @@ def summarize(
         interrupted: Whether `fedtrain run` exited before the training ended.
         flags: The flags with which the user has selected the cluster.
     """
+    view = None if interrupted else activity.describe(training, records, datetime.now(UTC), sites)
     fields = [
         ("Name", f"{training.name} ({where})"),
-        *_describe_progress(training, records, interrupted),
+        *_describe_progress(training, interrupted),
+        *_describe_activity(view),
         *_describe_models(training),
         *(_describe_budget(training, records[-1]) if records else ()),
         *_describe_sealing(training),
@@ -185,9 +191,7 @@ def summarize(
     return (f"{label + ':':<13}{value}" for label, value in fields if value)
 
 
-def _describe_progress(
-    training: Training, records: Sequence[FederatedRound], interrupted: bool
-) -> Iterator[tuple[str, str]]:
+def _describe_progress(training: Training, interrupted: bool) -> Iterator[tuple[str, str]]:
     status, spec = training.status, training.spec
     seconds = seconds_between(status.started_at, status.finished_at)
     phase = contributions.split_success(status)[0] if status.phase == "Succeeded" else status.phase
@@ -201,15 +205,13 @@ def _describe_progress(
     done = f"{status.published_rounds} of {spec.rounds} completed"
     yield "Rounds", f"{done}; abandoned: {abandoned}" if abandoned else done
     yield "Strategy", spec.strategy.title
-    if interrupted:
-        return
-    counts, alone = status.participants, records[-1].status.alone if records else ()
-    if any(task.is_open for task in alone):
-        finished = sum(not task.is_open for task in alone)
-        yield "Baseline", f"training each participant alone, {finished} of {len(alone)} done"
-    elif counts.invited and not status.terminal:
-        active = f"{counts.invited} invited, {counts.running} running"
-        yield "This round", f"{active}, {counts.reported} reported, {counts.failed} failed"
+
+
+def _describe_activity(view: activity.View | None) -> Iterator[tuple[str, str]]:
+    if view is not None:
+        yield "Now", view.headline
+        yield "Expected", view.end
+        yield "Note", view.note
 
 
 def _describe_models(training: Training) -> Iterator[tuple[str, str]]:

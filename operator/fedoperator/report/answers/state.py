@@ -1,13 +1,15 @@
 """Says where a training stands, and who must act if it cannot continue."""
 
 from collections.abc import Iterator, Sequence
+from datetime import UTC
 
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import format_duration, pluralize
-from fedoperator.report import markup, widgets
+from fedoperator.report import activity, markup, widgets
 from fedoperator.report.answers.next_steps import Step
 from fedoperator.report.markup import Cell, Raw, element
 from fedoperator.report.page_data import ReportData
+from fedoperator.report.sites_table import SiteView
 from fedoperator.report.widgets import Tone
 from fedoperator.rounds import contributions, round_warnings
 
@@ -82,6 +84,33 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
         key="state",
     )
     return markup.join([notice, _render_warnings(figures)])
+
+
+def render_activity(figures: ReportData, sites: Sequence[SiteView]) -> Raw:
+    """The open tasks, each with a bar. It is empty if the training has ended or is suspended."""
+    training = figures.training
+    if (view := activity.describe(training, figures.records, None, sites)) is None:
+        return Raw()
+    rows = []
+    for row in view.rows:
+        name, role, stage, steps, *others = row.cells
+        bar = None if row.share is None else widgets.bar(row.share, 1, f"Progress of {name}")
+        rows.append([name, role, stage, markup.join([bar, steps]), *others])
+    known = training.status.activity
+    notes = [
+        f"And {view.more} more." if view.more else "",
+        view.note,
+        f"As of {known.updated_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC." if known else "",
+    ]
+    headers = [header.capitalize() for header in activity.HEADERS]
+    text = "; ".join(filter(None, [view.headline, view.end]))
+    return markup.join(
+        [
+            widgets.paragraph(f"{text[0].upper()}{text[1:]}."),
+            markup.table("table-now", "Tasks", headers, rows) if rows else None,
+            markup.note(" ".join(filter(None, notes))),
+        ]
+    )
 
 
 def _describe(training: Training) -> str:

@@ -1,11 +1,12 @@
 """`fedtrain watch NAME`: follow a training until it is over."""
 
 import argparse
-import functools
+import shlex
 import time
 from dataclasses import replace
 
-from fedoperator.cli import parsing, private_scores
+from fedoperator.api.training import Training
+from fedoperator.cli import hints, parsing, private_scores
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import training_reader
@@ -14,8 +15,8 @@ from fedoperator.local import console
 _POLL_INTERVAL = 0.5
 DESCRIPTION = """\
 Follow a training until it ends, printing completed rounds, phase changes, changes at its sites
-and anything that blocks it. On a terminal, you also get a progress bar and a live table of
-participants. With baselines, it ends with the same table of scores as `fedtrain run`."""
+and anything that blocks it. On a terminal, you also get a bar for each participant, and in a pipe a
+line at least every 10 seconds. With baselines, it ends with the same table as `fedtrain run`."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -38,24 +39,27 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    found, output = (
-        training_reader.resolve(options.name, options),
-        console.create(quiet=False, clock=True),
-    )
-    scores = functools.partial(private_scores.format_scores, found, options=options)
-    try:
-        if isinstance(found, training_reader.ClusterSource):
-            from fedoperator.cli.commands.watch import stream
+    found, output = training_reader.resolve(options.name, options), console.create(quiet=False)
+    name = shlex.quote(options.name) + hints.format_cluster_flags(options)
 
-            remedy = "check the namespace (-n), or wait for it with --until-done"
-            return stream.run(
-                replace(found, remedy=remedy), output, scores, wait=options.until_done
-            )
-        printer = ProgressPrinter(
-            output, found.get_round, SitePrinter(output, found, 1.0).update, scores
-        )
-        while (code := printer.update(found.get_training())) is None:
-            time.sleep(_POLL_INTERVAL)
-        return code
+    def format_end(training: Training) -> list[str]:
+        with output.waiting("reading the participants' scores"):
+            own = private_scores.format_scores(found, training, options, is_short=True)
+        hint = console.format_details_hint(training, name)
+        return [*hint, *(own or console.format_closing(training))]
+
+    try:
+        with output.waiting():  # a cluster may send no change for minutes
+            if isinstance(found, training_reader.ClusterSource):
+                from fedoperator.cli.commands.watch import stream
+
+                remedy = "check the namespace (-n), or wait for it with --until-done"
+                source = replace(found, remedy=remedy)
+                return stream.run(source, output, format_end, wait=options.until_done)
+            sites = SitePrinter(output, found, 1.0)
+            printer = ProgressPrinter(output, found.get_round, sites.update, format_end)
+            while (code := printer.update(found.get_training(), is_active=found.is_active)) is None:
+                time.sleep(_POLL_INTERVAL)
+            return code
     finally:
         output.close()

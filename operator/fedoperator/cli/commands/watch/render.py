@@ -1,6 +1,7 @@
 """Turns successive states of a training into the output of `fedtrain watch`."""
 
-from collections.abc import Callable
+import functools
+from collections.abc import Callable, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
@@ -9,6 +10,7 @@ from fedoperator.common import escape
 from fedoperator.local import console
 from fedoperator.local.console import Console
 from fedoperator.report import scores_table
+from fedoperator.report.sites_table import SiteView
 from fedoperator.verdicts import guarantee
 
 _MAX_EARLIER_ROUNDS = 10
@@ -18,45 +20,52 @@ _ROUTINE_PHASES = frozenset({"Training", "Aggregating", "Evaluating", "Personali
 
 
 class ProgressPrinter:
-    """Prints a training's changes. `get_round` looks up a FederatedRound by its number."""
+    """Prints a training's changes. `get_round` looks up a FederatedRound by its number,
+    `print_sites` returns the sites, and `format_end` the closing table."""
 
     def __init__(
         self,
         output: Console,
         get_round: Callable[[Training, int], FederatedRound | None],
-        print_sites: Callable[[Training], None] = lambda _: None,
-        format_private: Callable[[Training], list[str]] = lambda _: [],
+        print_sites: Callable[[Training], Sequence[SiteView]] = lambda _: (),
+        format_end: Callable[[Training], list[str]] = console.format_closing,
     ) -> None:
-        self._format_private = format_private
+        self._format_end = format_end
         self._print_sites = print_sites
         self._console = output
         self._get_round = get_round
         self._last: Training | None = None
         self._next_round = 0
 
-    def update(self, training: Training) -> int | None:
-        """Print what changed since the last call. Returns the exit code once the training ends."""
+    def update(self, training: Training, *, is_active: bool = True) -> int | None:
+        """Print what changed since the last call. Returns the exit code once the training ends.
+        `is_active` says whether an operator or a `fedtrain run` works on it."""
         status = training.status
+        get_round = functools.cache(lambda number: self._get_round(training, number))
         if self._last is None:
             self._next_round = max(1, status.round - _MAX_EARLIER_ROUNDS)
             self._console.info(f"{training.name}: {status.phase}, {status.progress or '0 rounds'}")
         elif self._last.uid != training.uid:
             self._console.info(f"{training.name} was deleted and recreated")
             self._next_round = 1
-        self._print_sites(training)
-        self._print_rounds(training)
+        sites = self._print_sites(training)
+        self._print_rounds(training, get_round)
         if self._last is None or _change_key(self._last.status) != _change_key(status):
             self._print_phase(training, first=self._last is None)
         self._last = training
-        # A round with 1,000 participants is large, so fetch it only for the live display.
-        record = self._get_round(training, status.round) if self._console.is_animated else None
-        self._console.refresh(training, record)
+        # A round with 1,000 participants is large, so fetch the previous one only if it may work.
+        is_only_round = self._next_round >= status.round > 1 and status.phase == "Training"
+        numbers = range(max(0, status.round - (not is_only_round)), status.round + 1)
+        records = [] if status.terminal else list(filter(None, map(get_round, numbers)))
+        self._console.refresh(training, records, sites, is_active=is_active)
         return {"Succeeded": 0, "Failed": 1}.get(status.phase)
 
-    def _print_rounds(self, training: Training) -> None:
+    def _print_rounds(
+        self, training: Training, get_round: Callable[[int], FederatedRound | None]
+    ) -> None:
         """Print a line for each round that has ended since the last call."""
         while self._next_round <= training.status.round:
-            record = self._get_round(training, self._next_round)
+            record = get_round(self._next_round)
             if record is not None and not console.is_round_complete(record):
                 return
             if record is not None:  # the operator keeps only spec.history FederatedRounds
@@ -65,6 +74,8 @@ class ProgressPrinter:
 
     def _print_phase(self, training: Training, *, first: bool) -> None:
         status = training.status
+        if status.terminal:
+            self._console.close()
         if status.phase in ("Blocked", "Failed"):
             self._console.warn(f"{status.phase}: {status.reason}: {status.message}")
         elif status.phase == "Succeeded":
@@ -76,7 +87,7 @@ class ProgressPrinter:
                 scores = scores_table.tabulate(training, [self._get_round(training, 0)])
                 for line in scores_table.format_lines(scores):
                     self._console.print_result(line)
-            for line in self._format_private(training) or console.format_baselines(training):
+            for line in self._format_end(training):
                 self._console.print_result(line)
             for line in guarantee.judge_training(training).explain():
                 self._console.print_result(line)

@@ -8,6 +8,7 @@ from fedoperator.client import site_reader
 from fedoperator.client.training_reader import Source
 from fedoperator.local.console import Console
 from fedoperator.report import sites_table
+from fedoperator.report.sites_table import SiteView
 
 _MAX_LINES = 10
 """Maximum number of sites that one update prints; those with a problem come first."""
@@ -23,15 +24,20 @@ class SitePrinter:
         self._read_at = -math.inf
         self._lines: set[str] = set()
         self._error = ""
+        self._views: list[SiteView] = []
 
-    def update(self, training: Training) -> None:
-        if time.monotonic() - self._read_at < self._interval and not training.status.terminal:
-            return
+    def update(self, training: Training) -> list[SiteView]:
+        """Print what has changed, and return the sites as they were last read."""
+        if time.monotonic() - self._read_at >= self._interval or training.status.terminal:
+            self._print_changes(training)
+        return self._views
+
+    def _print_changes(self, training: Training) -> None:
         self._read_at = time.monotonic()
         views, error = site_reader.view_training(self._source, training)
         if error and not self._error:
             self._console.warn(error)
-        self._error = error
+        self._views, self._error = views, error
         if error:
             return
         lines = [sites_table.format_line(v) for v in sorted(views, key=lambda v: not v.problem)]

@@ -25,7 +25,7 @@ _MAX_DELAY = 30.0
 def run(
     found: ClusterSource,
     output: Console,
-    format_private: Callable[[Training], list[str]],
+    format_end: Callable[[Training], list[str]],
     *,
     wait: bool,
 ) -> int:
@@ -36,7 +36,7 @@ def run(
     """
     found.server.retry_timeout = 0.0  # `run` itself repeats failed requests
     sites = SitePrinter(output, found, _SITES_SECONDS / 2)
-    printer = ProgressPrinter(output, found.get_round, sites.update, format_private)
+    printer = ProgressPrinter(output, found.get_round, sites.update, format_end)
     seen, failures = False, 0
     while True:
         try:

@@ -1,0 +1,54 @@
+"""The short table and the verdict with which `fedtrain run` and `fedtrain watch` end."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from fedoperator.common import escape
+from fedoperator.common.formatting import align_columns, pluralize
+from fedoperator.report.baselines_table import TERMINAL_ROWS, format_value
+from fedoperator.verdicts import gain_text, main_metric
+from fedoperator.verdicts.gain import Gains
+from fedoperator.verdicts.main_metric import Goal
+from fedoperator.verdicts.measured import Measured
+
+
+def choose_metric(rows: Mapping[str, Measured], gains: Gains, goal: Goal) -> str | None:
+    """The metric that has decided most verdicts, or else the main metric."""
+    if decided := Counter(one.criterion.metric for one in gains.participants.values()):
+        return decided.most_common(1)[0][0]
+    models = [row.together or row.alone or row.initial for row in rows.values()]
+    return next(iter(main_metric.rank(models, goal)), None)
+
+
+def format_table(
+    rows: Mapping[str, Measured], columns: Sequence[str], gains: Gains, metric: str
+) -> list[str]:
+    """One metric of the models in `columns`. Of many participants, it lists the worst off."""
+    names = list(rows if len(rows) <= TERMINAL_ROWS else {**gains.participants, **rows})
+    headers = ["participant", "test records", *columns] + ["verdict"] * bool(gains.participants)
+    cells = []
+    for name in names[:TERMINAL_ROWS]:
+        count, found = rows[name].records.get("together"), gains.participants.get(name)
+        scores = (format_value(getattr(rows[name], column).get(metric)) for column in columns)
+        verdict = gain_text.name_verdict(found) if found else "-"
+        cells.append([name, f"{count:,}" if count else "-", *scores, verdict][: len(headers)])
+    lines = [f"{metric} on each participant's own test data:", *align_columns(headers, cells)]
+    if more := len(names[TERMINAL_ROWS:]):
+        lines.append(f"and {pluralize(more, 'more participant')}")
+    return ["", *map(escape.line, lines)]
+
+
+def format_verdict(gains: Gains, metric: str) -> list[str]:
+    """The verdict, with the evidence for all together, and for those whom the table of `metric`
+    does not explain."""
+    listed = gain_text.list_rows(gains, TERMINAL_ROWS)
+    if not listed:
+        return []
+    shown = [
+        (name, one)
+        for name, one in listed
+        if name == gain_text.ALL or one.objection or one.criterion.metric != metric
+    ]
+    evidence = [f"  {name}  {gain_text.describe(one)}" for name, one in shown or listed[:1]]
+    notes = gain_text.list_notes(gains, len(gains.participants))
+    return ["", *map(escape.line, [f"Verdict: {gain_text.summarize(gains)}", *evidence, *notes])]
