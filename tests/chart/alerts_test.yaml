@@ -12,12 +12,12 @@ tests:
   - {eval_time: 10m, alertname: FedtrainRoundStuck}
   - eval_time: 20m
     alertname: FedtrainRoundStuck
-    exp_alerts:
+    exp_alerts: &stuck
     - exp_labels: {severity: warning, namespace: h, training: digits}
       exp_annotations:
         summary: A round makes no progress.
         description: >-
-          The training digits in h is blocked, or its round takes ten times as long as the last one.
+          The training digits in h is blocked, or its round takes far longer than expected.
           Its status says what it waits for.
         runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainRoundStuck/
   - {eval_time: 24m, alertname: FedtrainRoundStuck}
@@ -49,10 +49,45 @@ tests:
       exp_annotations:
         summary: A round makes no progress.
         description: >-
-          The training digits in h is blocked, or its round takes ten times as long as the last one.
+          The training digits in h is blocked, or its round takes far longer than expected.
           Its status says what it waits for.
         runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainRoundStuck/
   - {eval_time: 66m, alertname: FedtrainRoundStuck}
+
+- name: a first round without progress is not compared with round 0, and alerts after a day
+  interval: 4m
+  input_series:
+  - {series: 'fedtrain_training_phase{namespace="h",training="digits",phase="Training"}', values: '1x12'}
+  - {series: 'fedtrain_round_started_timestamp_seconds{namespace="h",training="digits"}', values: '-85200x12'}
+  - {series: 'fedtrain_round_duration_seconds{namespace="h",training="digits",phase="Preparing"}', values: '10.8x12'}
+  - {series: 'fedtrain_round_duration_seconds{namespace="h",training="digits",phase="Initialising"}', values: '17.8x12'}
+  alert_rule_test:
+  - {eval_time: 34m, alertname: FedtrainRoundStuck}
+  - {eval_time: 36m, alertname: FedtrainRoundStuck, exp_alerts: *stuck}
+
+- name: progress excuses a long round, until its tasks have started over three times
+  interval: 30s
+  input_series:
+  - {series: 'fedtrain_round_started_timestamp_seconds{namespace="h",training="digits"}', values: '0x160'}
+  - {series: 'fedtrain_round_duration_seconds{namespace="h",training="digits",phase="Training"}', values: '10x160'}
+  - {series: 'fedtrain_task_advanced_timestamp_seconds{namespace="h",training="digits",participant="north",role="train"}', values: '0+30x160'}
+  - {series: 'fedtrain_round_retries{namespace="h",training="digits"}', values: '2x119 3x40'}
+  alert_rule_test:
+  - {eval_time: 74m, alertname: FedtrainRoundStuck}
+  - {eval_time: 76m, alertname: FedtrainRoundStuck, exp_alerts: *stuck}
+
+- name: participants whose slow steps overlap do not add up to an alert
+  interval: 4m
+  input_series:
+  - {series: 'fedtrain_task_stage{namespace="h",training="digits",participant="north",role="train",stage="Training"}', values: '1x12'}
+  - {series: 'fedtrain_task_stage{namespace="h",training="digits",participant="south",role="train",stage="Training"}', values: '1x12'}
+  - {series: 'fedtrain_task_step{namespace="h",training="digits",participant="north",role="train"}', values: '1x3 2x3 3x3 4'}
+  - {series: 'fedtrain_task_step{namespace="h",training="digits",participant="south",role="train"}', values: '1x1 2x3 3x3 4x2'}
+  - {series: 'fedtrain_task_advanced_timestamp_seconds{namespace="h",training="digits",participant="north",role="train"}', values: '0x3 960x3 1920x3 2880'}
+  - {series: 'fedtrain_task_advanced_timestamp_seconds{namespace="h",training="digits",participant="south",role="train"}', values: '0x1 480x3 1440x3 2400x2'}
+  alert_rule_test:
+  - {eval_time: 31m, alertname: FedtrainRoundStuck}
+  - {eval_time: 47m, alertname: FedtrainRoundStuck}
 
 - name: a missed quorum alerts until enough participants have reported
   interval: 30s

@@ -5,14 +5,31 @@ groups:
 - name: fedtrain
   rules:
   - alert: FedtrainRoundStuck
-    # The training is Blocked, or its round takes ten times as long as the last one.
+    # 1. The training is Blocked.
+    # 2. A participant has trained a step, and none for 5 + 15 minutes.
+    # 3. No progress says that all is well, and the round takes ten times as long as the last one
+    #    with training in it, or a day if there is none. Tasks that start over and over advance too,
+    #    so progress does not excuse a round with three retries.
     expr: |
       max by (namespace, training) (fedtrain_training_phase{phase="Blocked"}) == 1
         unless on (namespace, training) fedtrain_training_reason{reason=~"QuorumMissed|SiteAway"}
       or
+      max by (namespace, training, participant) (
+        time() - max by (namespace, training, participant, role) (
+          fedtrain_task_advanced_timestamp_seconds)
+        and on (namespace, training, participant, role) fedtrain_task_stage{stage="Training"}
+        and on (namespace, training, participant, role) fedtrain_task_step > 0) > 300
+      or
       time() - max by (namespace, training) (fedtrain_round_started_timestamp_seconds)
-        > 10 * sum by (namespace, training) (
-          max by (namespace, training, phase) (fedtrain_round_duration_seconds))
+        > (10 * sum by (namespace, training) (
+            max by (namespace, training, phase) (fedtrain_round_duration_seconds))
+          and on (namespace, training) fedtrain_round_duration_seconds{phase="Training"}
+          or 86400 * group by (namespace, training) (fedtrain_round_started_timestamp_seconds))
+        unless on (namespace, training) (
+          (time() - fedtrain_task_advanced_timestamp_seconds < 1200
+            or fedtrain_task_stage{stage="Training"}
+              and on (namespace, training, participant, role) fedtrain_task_step > 0)
+          unless on (namespace, training) fedtrain_round_retries >= 3)
         unless on (namespace, training)
           fedtrain_training_phase{phase=~"Suspended|Blocked|Succeeded|Failed"} == 1
     for: 15m
@@ -20,8 +37,9 @@ groups:
     annotations:
       summary: A round makes no progress.
       description: >-
-        The training {{ $labels.training }} in {{ $labels.namespace }} is blocked, or its round takes
-        ten times as long as the last one. Its status says what it waits for.
+        The training {{ $labels.training }} in {{ $labels.namespace }}
+        {{ with $labels.participant }}has had no step from {{ . }} for 20 minutes{{ else }}is blocked,
+        or its round takes far longer than expected{{ end }}. Its status says what it waits for.
       runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainRoundStuck/
 
   - alert: FedtrainQuorumMissed
