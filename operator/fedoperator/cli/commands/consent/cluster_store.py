@@ -14,6 +14,8 @@ from fedoperator.sites.agent.consent import roster_check
 from fedoperator.sites.consent_check import Consent
 from fedtrain.contract import ROSTER_FILE
 
+_TRIES = 10
+
 
 class ClusterConsentStore:
     """Reads and saves the FederatedConsents in the namespace of the client `server`."""
@@ -64,7 +66,7 @@ class ClusterConsentStore:
         """Answer the consent last returned by `read`, then update the allowlist. Raises UsageError
         if that fails, for example because the consent has changed since."""
         answered = replace(Consent(name=name), spec=spec).to_object()
-        self._server.replace({**self._document, "spec": answered["spec"]}, PLURAL)
+        self._replace_spec(answered["spec"], is_refusal=spec.refuse is not None)
         try:
             sync.update(self._server)
         except ApiError as error:
@@ -72,3 +74,29 @@ class ClusterConsentStore:
             raise UsageError(
                 f"the answer is saved, but the allowlist is not updated ({error}); {remedy}"
             ) from error
+
+    def _replace_spec(self, spec: Document, *, is_refusal: bool) -> None:
+        """The agent counts every task in the status, so a conflict alone voids no answer."""
+        document = self._document
+        path = self._server.resource_path(PLURAL, document["metadata"]["name"])
+        seen = _select_terms(document, is_refusal=is_refusal)
+        for tries_left in reversed(range(_TRIES)):
+            try:
+                self._server.replace({**document, "spec": spec}, PLURAL)
+            except ApiError as error:
+                may_retry = error.status == HTTPStatus.CONFLICT and tries_left
+                latest = self._server.read(path) if may_retry else None
+                if latest is None or _select_terms(latest, is_refusal=is_refusal) != seen:
+                    raise
+                document = latest
+            else:
+                return
+
+
+def _select_terms(document: Document, *, is_refusal: bool) -> list[object]:
+    """What an answer rests on. A refusal depends only on the training that it names."""
+    status = document.get("status") or {}
+    asked = status.get("asked") or {}
+    terms = [document["metadata"]["uid"], document.get("spec"), asked.get("training")]
+    network = (status.get("context") or {}).get("network")
+    return terms if is_refusal else [*terms, asked, status.get("resident"), network]
