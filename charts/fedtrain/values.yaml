@@ -110,8 +110,8 @@ podDisruptionBudget:
 # NetworkPolicy for the operator's pods. Training pods have their own policies.
 networkPolicy:
   # Create a NetworkPolicy that allows ingress to the metrics port, and egress to DNS, the API
-  # server and the trainings' hubs. Off by default, because the API server's address varies between
-  # clusters.
+  # server, the trainings' hubs and the ports with their progress. Off by default, because the API
+  # server's address varies between clusters.
   enabled: false
   # Where the operator may reach the API server.
   apiServer:
@@ -272,6 +272,10 @@ site:
   # Let consents give pods the annotations, resource claims and IPC_LOCK that InfiniBand or RoCE
   # need. NetworkPolicies don't cover such a network, so a script could leak data through it.
   fastNetworks: false
+  # How long a participant's pods may keep running, with their data and GPUs, while they wait for the
+  # next task of a training with `pods: Resident`, such as 10m (at most 12h). This lets them reach
+  # port 7448 of the agent. If empty, each task gets new pods.
+  resident: ""
   # The `fedtrain-site` PVC, which holds the site's models, outputs and privacy ledger. Helm keeps
   # it on uninstall.
   exchange:

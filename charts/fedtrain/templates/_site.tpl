@@ -29,6 +29,9 @@ neither fedtrain's own nor from trainingPods (see api/pod_defaults.py), and the 
 {{- $_ := set $labels "sidecar.istio.io/inject" "false" -}}
 {{- $_ = set $annotations "linkerd.io/inject" "disabled" -}}
 {{- end -}}
+{{- if .Values.site.resident -}}
+{{- $_ := set $labels "fedtrain.dev/resident" "true" -}}
+{{- end -}}
 {{- if not $pods.allowConsolidation -}}
 {{- $_ := set $annotations "karpenter.sh/do-not-disrupt" "true" -}}
 {{- $_ = set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict" "false" -}}

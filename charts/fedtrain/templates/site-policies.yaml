@@ -129,6 +129,7 @@ spec:
         !has(variables.container.env) &&
         !variables.container.?securityContext.?capabilities.?add.hasValue() &&
         size(variables.addedLabels) == 0 && size(variables.addedAnnotations) == 0 &&
+        !('fedtrain.dev/resident' in variables.labels) &&
         !variables.pod.exists(f, f in [
           'volumes', 'serviceAccountName', 'runtimeClassName', 'priorityClassName', 'resourceClaims', 'subdomain'
         ]) &&

@@ -60,6 +60,9 @@ spec:
         {{- if .Values.site.fastNetworks }}
         - --fast-networks
         {{- end }}
+        {{- with .Values.site.resident }}
+        - --resident={{ . }}
+        {{- end }}
         env:
         {{- include "fedtrain.trainingPodsEnv" . | nindent 8 }}
         - {name: FEDTRAIN_AGENT_IMAGE, value: {{ include "fedtrain.image" . | quote }}}
@@ -178,6 +181,31 @@ spec:
     from:
     - podSelector:
         matchLabels: {fedtrain.dev/role: network-check}
+  {{- if .Values.site.resident }}
+  # The hub, from which resident pods get their tasks.
+  - ports: [{protocol: TCP, port: 7448}]
+    from:
+    - podSelector:
+        matchLabels: {fedtrain.dev/site: {{ .Values.site.name | quote }}, fedtrain.dev/resident: "true"}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fedtrain-site-resident-pods
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "fedtrain.siteLabels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {fedtrain.dev/site: {{ .Values.site.name | quote }}, fedtrain.dev/resident: "true"}
+  policyTypes: [Egress]
+  egress:
+  - to:
+    - podSelector:
+        matchLabels:
+          {{- include "fedtrain.siteSelector" . | nindent 10 }}
+    ports: [{protocol: TCP, port: 7448}]
+  {{- end }}
 ---
 # The participants' pods may connect only to each other and, with site.dns, to the DNS ports in the
 # cluster. DNS is a way out for data, because name servers usually forward queries to the internet.

@@ -23,6 +23,8 @@ from fedoperator.sites.agent.consent import earlier, prompt, yaml_file
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.ledger.copies import LedgerCopies
 from fedoperator.sites.agent.runner import workloads
+from fedoperator.sites.agent.runner.local_hub import LocalHub
+from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.audit import decisions, formats
 from fedoperator.sites.recipe_command import NOT_A_RECIPE, RecipeCommand
@@ -110,7 +112,8 @@ def test_a_resident_recipe_reads_the_owners_answer(consents, monkeypatch, tmp_pa
     monkeypatch.setattr(
         executor, "create", lambda one, on: commands.extend(on.build_commands(one, "1"))
     )
-    with contextlib.closing(ResidentRunner(machine, executor, 60, lambda: None, print)) as runner:
+    host, hub = ProcessRunner(machine, executor), LocalHub(lambda: None)
+    with contextlib.closing(ResidentRunner(host, folder, hub, 60, print)) as runner:
         runner.start(offer, consents.read(NAME))
     command = commands[0]
     assert HUB_ENV in command.environment, "it is resident"

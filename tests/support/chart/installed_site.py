@@ -133,7 +133,11 @@ class Hospital:
         return probe_job.build_job("hospital-a", self.namespace, image, address, settings)
 
     def make_job(
-        self, offer: Offer | None = None, name: str = NAME, chart: ChartSettings | None = None
+        self,
+        offer: Offer | None = None,
+        name: str = NAME,
+        chart: ChartSettings | None = None,
+        residence: workloads.Residence | None = None,
     ) -> Document:
         """The Job that the agent's own code creates for an offer."""
         document = self.owner.read(self.owner.resource_path(PLURAL, name))
@@ -153,7 +157,9 @@ class Hospital:
             call=lambda request, **_: asyncio.run(request),
         )
         jobs = JobRunner(namespace, "hospital-a", chart or ChartSettings(has_fast_networks=True))
-        jobs.start(offer or an_offer(), consent_check.parse_consent(name, document)[0])
+        jobs.create_job(
+            offer or an_offer(), consent_check.parse_consent(name, document)[0], residence
+        )
         return json.loads(json.dumps(made[0]))
 
     def wait_for_policies(self, job: Document) -> None:

@@ -105,6 +105,7 @@ OTHERWISE: dict[str, Any] = {
     "site.exchange.accessMode": "ReadWriteOnce",
     "site.nameServers": ["10.96.0.10", "fd00:10:96::a"],
     "site.fsGroup": 5000,
+    "site.resident": "10m",
     "site.resources.requests": {"cpu": 1, "memory": "1Gi"},
     "site.resources.limits": {"memory": "2Gi"},
     "dashboard.labels": {"grafana": "here"},

@@ -17,6 +17,7 @@ from fedoperator.kube import errors
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.sites import consent_check
 from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.agent.network.probe_job import ADDRESS_ENV
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
 from tests.support.sites.cluster_gateway import until
@@ -40,6 +41,8 @@ class ClusterAgent:
         self.kubeconfig = folder / "kubeconfig"
         self.claim = folder / "claim"
         self.process: subprocess.Popen[bytes] | None = None
+        self.options: dict[str, object] = {}
+        """Further flags of the agent."""
 
     def start(self, dies_after: int | None = None) -> None:
         """Start the agent. dies_after: number of writes after which the agent gets SIGKILL."""
@@ -50,15 +53,17 @@ class ClusterAgent:
             "folder": self.claim,
             "secret": self.folder,
             "fs-group": 65532,
+            **self.options,
         }
         program = ["-m", "fedoperator.sites.agent"]
         if dies_after is not None:
             program = [str(Path(__file__).with_name("crashing_agent.py")), str(dies_after)]
         arguments = [f"--{name}={value}" for name, value in options.items()]
+        own = {"PYTHONPATH": PATHS, "KUBECONFIG": str(self.kubeconfig), ADDRESS_ENV: "127.0.0.1"}
         with (self.folder / "agent.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", *program, *arguments],
-                env={**os.environ, "PYTHONPATH": PATHS, "KUBECONFIG": str(self.kubeconfig)},
+                env=os.environ | own,
                 stdout=log,
                 stderr=log,
             )
@@ -142,12 +147,17 @@ def coordinator(tmp_path: Path) -> Iterator[Coordinator]:
 
 @contextlib.asynccontextmanager
 async def working(
-    harness: ControllerHarness, coordinator: Coordinator, admin: Path, folder: Path
+    harness: ControllerHarness,
+    coordinator: Coordinator,
+    admin: Path,
+    folder: Path,
+    **options: object,
 ) -> AsyncIterator[ClusterAgent]:
     """An agent of a site that runs until the end of the `with` block. admin: the kubeconfig of the
     API server's administrator.
     """
     made = ClusterAgent(harness, coordinator, admin, folder)
+    made.options = options
     account = await rbac.account(harness, made.admin.read_text(), "agent", rbac.AGENT)
     made.kubeconfig.write_text(account)
     (folder / "key").write_text(coordinator.keys["north"])

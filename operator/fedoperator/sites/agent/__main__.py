@@ -12,6 +12,7 @@ from pathlib import Path
 from fedoperator.common import logfmt
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent import run_in_cluster
+from fedtrain.contract import HUB_PORT
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -39,6 +40,9 @@ def _parser() -> argparse.ArgumentParser:
     add("--fs-group", type=int, help=group)
     networks = "let consents give pod annotations, resource claims and IPC_LOCK"
     add("--fast-networks", action="store_true", help=networks)
+    resident = "how long pods may keep running without a task; default: they end with each task"
+    add("--resident", metavar="DURATION", help=resident)
+    add("--hub-port", type=int, default=HUB_PORT, help="where they get their tasks (%(default)s)")
     add("--log-level", default="INFO", help="DEBUG, INFO, WARNING or ERROR (%(default)s)")
     return parser
 

@@ -18,12 +18,14 @@ class ChartSettings:
     Args:
         security: The pods' user and groups, from site.fsGroup.
         has_fast_networks: site.fastNetworks.
+        resident: site.resident.
         defaults: trainingPods.
         admits_defaults: False for a chart before 0.4.0, whose admission policy refuses them.
     """
 
     security: Security = field(default_factory=Security)
     has_fast_networks: bool = False
+    resident: str | None = None
     defaults: PodDefaults = field(default_factory=lambda: BUILT_IN)
     admits_defaults: bool = True
 

@@ -4,8 +4,10 @@ import argparse
 import logging
 import os
 import signal
+from collections.abc import Callable
 
 from fedoperator.api import pod_defaults
+from fedoperator.api.base import parse_duration
 from fedoperator.api.training import Security
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
@@ -21,7 +23,9 @@ from fedoperator.sites.agent.network import probe_job
 from fedoperator.sites.agent.network.check import NetworkCheck
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner import workloads
-from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.agent.runner.kube_jobs import JobHost
+from fedoperator.sites.agent.runner.local_hub import LocalHub
+from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -53,6 +57,7 @@ def _read_chart(options: argparse.Namespace) -> ChartSettings:
     return ChartSettings(
         security=security,
         has_fast_networks=options.fast_networks,
+        resident=options.resident,
         defaults=defaults,
         admits_defaults=pod_defaults.ENV in os.environ,
     )
@@ -64,6 +69,18 @@ def _build_network_check(cache: NamespaceCache, site: str, chart: ChartSettings)
         return NetworkCheck(cache, None)
     settings = workloads.resolve_default_settings(cache.name, chart)
     return NetworkCheck(cache, probe_job.build_job(site, cache.name, image, address, settings))
+
+
+def _open_hub(options: argparse.Namespace, wake: Callable[[], None]) -> LocalHub | None:
+    """The hub for resident pods, if the owner allows them. Raises UsageError."""
+    if options.resident is None:
+        return None
+    if not (address := os.environ.get(probe_job.ADDRESS_ENV)):
+        raise UsageError(f"--resident needs the address of this pod in {probe_job.ADDRESS_ENV}")
+    try:
+        return LocalHub(wake, address, options.hub_port)
+    except OSError as error:
+        raise UsageError(f"cannot listen on {address}, port {options.hub_port}: {error}") from error
 
 
 def run(options: argparse.Namespace) -> None:
@@ -86,16 +103,18 @@ def run(options: argparse.Namespace) -> None:
             format_hint=lambda key: _format_hint(options.name, key),
         )
         coordinator = Coordinator(options.url, lambda: agent.trainings)
-        runner = JobRunner(namespace, options.name, chart)
+        host, terminal = JobHost(namespace, options.name, chart, folder), LogTerminal(folder.root)
+        limit = parse_duration(chart.resident or "0s").total_seconds()
+        runner = ResidentRunner(host, folder, _open_hub(options, signals.wake), limit, terminal.log)
         network = _build_network_check(namespace, options.name, chart)
         agent: Agent = Agent(
             folder=folder,
             runner=runner,
             client=client,
             consents=ClusterConsentStore(
-                namespace, folder, coordinator, chart, network, runner.explain_wait
+                namespace, folder, coordinator, chart, network, host.explain_wait
             ),
-            terminal=LogTerminal(folder.root),
+            terminal=terminal,
             requests=PendingRequests(signals.wake),
             on_key_refused=rotation.handle_refusal,
         )
@@ -103,6 +122,7 @@ def run(options: argparse.Namespace) -> None:
             network.start()
             loop.run(agent, signals)
         finally:
+            runner.close()
             client.stop()
             client.say_goodbye()
             namespace.close()

@@ -20,6 +20,7 @@ from fedoperator.sites.agent.consent.roster_check import IdentityFolder
 from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
@@ -92,10 +93,10 @@ def run(options: SiteOptions) -> int:
         executor.warn = terminal.log
         executor.recover()
         with Signals() as signals:
-            runner = ProcessRunner(machine, executor)
-            if options.resident is not None:
-                limit = parse_duration(options.resident).total_seconds()
-                runner = ResidentRunner(machine, executor, limit, signals.wake, terminal.log)
+            hub = None if options.resident is None else LocalHub(signals.wake)
+            limit = parse_duration(options.resident or "0s").total_seconds()
+            host = ProcessRunner(machine, executor)
+            runner = ResidentRunner(host, folder, hub, limit, terminal.log)
             agent: Agent = Agent(
                 folder=folder,
                 runner=runner,

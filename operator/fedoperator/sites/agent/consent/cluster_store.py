@@ -65,7 +65,7 @@ class ClusterConsentStore:
             unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
             new = consent.with_request(offer, now, [*violations, *unmet])
             new = new.with_status(ledgers=privacy_ledgers.describe(self.folder))
-            new = new.with_status(waiting=self.explain_wait(name))
+            new = new.with_status(waiting=self.explain_wait(name), resident=self.chart.resident)
             context = self.coordinator.describe(offer, consent)
             new = with_context(new, context.replace(network=self.network and self.network.read()))
             new = earlier.with_record(new, consent, now)

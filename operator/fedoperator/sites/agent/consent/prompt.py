@@ -40,8 +40,8 @@ _PRIVATE_NOTE = (
 )
 
 _RESIDENT_NOTE = (
-    "If the training asks for it, the script keeps running for up to {} after each task\n"
-    "(--resident), with your data loaded and its GPUs in use. Restart the agent to reload data."
+    "If the training asks for it, the script keeps running for up to {} after each task,\n"
+    "with your data loaded and its GPUs in use. Restart the agent to reload data."
 )
 
 

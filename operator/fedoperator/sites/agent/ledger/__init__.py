@@ -3,6 +3,7 @@
 `location` names the folders, and `migration` moves in what earlier versions kept in the scratch.
 `copies` gives each task a copy of its ledger, and remembers that in a record of `task_records`.
 Afterwards `charges` decides what to take over, and `old_noise` whether old images may train.
+`resident_folders` moves that copy to where processes that stay between tasks expect it.
 `turns` says which tasks run side by side, and `shared_updates` has the checks of shared noise.
 `old_failures` charges the attempts that an old image leaves uncharged.
 """

@@ -26,7 +26,6 @@ from fedoperator.sites.agent.ledger import (
 )
 from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
-from fedoperator.sites.consent_check import consent_name
 from fedtrain.contract import Role, encode_task
 from fedtrain.privacy import ledger, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerError
@@ -44,23 +43,11 @@ def locate(root: Path, offer: Offer, given: SiteSettings) -> Location:
     return Location(root, given.ledger or DEFAULT_LEDGER, part)
 
 
-def copy_path(offer: Offer, given: SiteSettings, *, resident: bool = False) -> PurePosixPath:
-    """That part in the task's copy, relative to the agent's folder. A resident script keeps its
-    environment, so it gets a path through the link that `point_resident` moves."""
+def copy_path(offer: Offer, given: SiteSettings, resident: str | None = None) -> PurePosixPath:
+    """That part in the task's copy, relative to the agent's folder. Resident processes find it in
+    their folder `resident` instead; see `resident_folders`."""
     part = locate(Path(), offer, given)
-    home = _name_link(offer) if resident else offer.id
-    return PurePosixPath(COPIES_FOLDER, home, part.name, part.part)
-
-
-def point_resident(folder: RunDir, offer: Offer) -> None:
-    """Let the participant's resident script find the copy of this task. Raises OSError."""
-    link = folder.root / COPIES_FOLDER / _name_link(offer)
-    link.unlink(missing_ok=True)
-    link.symlink_to(offer.id)
-
-
-def _name_link(offer: Offer) -> str:
-    return f"resident.{consent_name(offer)}"
+    return PurePosixPath(COPIES_FOLDER, resident or offer.id, part.name, part.part)
 
 
 class LedgerCopies:
@@ -156,8 +143,9 @@ class LedgerCopies:
             (self._root / COPIES_FOLDER).mkdir(exist_ok=True)
             files.sync_directory(self._root)
             records = {record.id: record for record in task_records.read_all(self._root)}
+            moved = {task_records.find_resident_folder(self._root, name) for name in records}
             for path in (self._root / COPIES_FOLDER).iterdir():
-                if path.name not in records:
+                if path.name not in records and path.name not in moved:
                     nofollow.remove(self._root, path)
             self._refused = {name: record for name, record in records.items() if record.reason}
             self._open = {name: record for name, record in records.items() if not record.reason}
@@ -215,7 +203,7 @@ class LedgerCopies:
     def _write_copy(
         self, offer: Offer, record: TaskRecord, running: Mapping[str, Ledger]
     ) -> TaskRecord:
-        part, copy = record.locate(self._root), record.locate_copy(self._root)
+        part, copy = record.locate(self._root), record.locate_own(self._root)
         nofollow.remove(self._root, copy.parent)
         copy.parent.mkdir()
         ledger.copy_site(part.whole.folder, copy, record.part)
@@ -263,12 +251,13 @@ class LedgerCopies:
         self._on_ended(record, workload)
         if refusal is None or record.key is None:
             task_records.remove(self._root, record.id)
-            nofollow.remove(self._root, record.locate_copy(self._root).parent)
+            nofollow.remove(self._root, record.locate_own(self._root).parent)
         else:
             refused = record.replace(reason=refusal.reason, message=refusal.message)
             task_records.write(self._root, refused)
             self._refused[record.id] = refused
-            nofollow.remove(self._root, record.locate_copy(self._root))
+            nofollow.remove(self._root, record.locate_own(self._root))
+            task_records.forget_resident_folder(self._root, record.id)
         del self._load()[record.id]
 
     def _read_copy(self, record: TaskRecord) -> Ledger:

@@ -12,7 +12,7 @@ from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
 from fedtrain.contract import Product, Role
 from fedtrain.privacy import ledger
 
-_FILE = "task.json"
+_FILE, _RESIDENT_FILE = "task.json", "resident.txt"
 
 
 class TaskRecord(StatusModel):
@@ -68,9 +68,14 @@ class TaskRecord(StatusModel):
     def locate(self, root: Path) -> Location:
         return Location(root, self.ledger_name, self.part)
 
-    def locate_copy(self, root: Path) -> Path:
-        """The task's copy of the whole ledger."""
+    def locate_own(self, root: Path) -> Path:
+        """Where the task's copy of the whole ledger is made."""
         return root / COPIES_FOLDER / self.id / self.ledger_name
+
+    def locate_copy(self, root: Path) -> Path:
+        """Where that copy is now. Raises OSError."""
+        home = find_resident_folder(root, self.id) or self.id
+        return root / COPIES_FOLDER / home / self.ledger_name
 
 
 def read(root: Path, offer_id: str) -> TaskRecord | None:
@@ -97,6 +102,22 @@ def write(root: Path, record: TaskRecord) -> None:
 
 def remove(root: Path, offer_id: str) -> None:
     (root / COPIES_FOLDER / offer_id / _FILE).unlink(missing_ok=True)
+
+
+def find_resident_folder(root: Path, offer_id: str) -> str | None:
+    """The folder to which `resident_folders` has moved a task's copy, if any. Raises OSError."""
+    try:
+        return (root / COPIES_FOLDER / offer_id / _RESIDENT_FILE).read_text()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def note_resident_folder(root: Path, offer_id: str, name: str) -> None:
+    write_atomic(root / COPIES_FOLDER / offer_id / _RESIDENT_FILE, name, durable=True)
+
+
+def forget_resident_folder(root: Path, offer_id: str) -> None:
+    (root / COPIES_FOLDER / offer_id / _RESIDENT_FILE).unlink(missing_ok=True)
 
 
 def list_uncharged(location: Location) -> set[ledger.Attempt]:

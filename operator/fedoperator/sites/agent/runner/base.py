@@ -8,6 +8,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.resources.volume_conflicts import MULTI_ATTACH
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentStore
+from fedoperator.sites.agent.runner.workloads import Residence
 from fedoperator.sites.consent_check import Consent
 
 
@@ -37,6 +38,27 @@ class Runner(Protocol):
         """Give waiting resident processes their next task, or end them, and return whether to poll
         again right away. `trainings` has the uids of those that still want such processes."""
         return False  # by default, nothing stays after its task
+
+
+class Host(Runner, Protocol):
+    """A runner on which `ResidentRunner` can keep processes between tasks."""
+
+    token_mode: int
+    """The permissions with which those processes, and nobody else, can read a file."""
+
+    keeps_logs: bool
+    """Whether a workload's log is still there after `stop`."""
+
+    def launch(self, offer: Offer, consent: Consent, residence: Residence) -> None:
+        """Start resident processes with their first task. Their status is listed under the offer's
+        id with `workloads.RESIDENT_SUFFIX`."""
+
+    def record(self, outcome: WorkloadStatus) -> None:
+        """List the outcome of a task without a workload of its own until `stop`, also after a
+        restart. Raises OSError."""
+
+    def locate_log(self, offer: Offer, first: AttemptKey) -> str:
+        """Where the owner finds the log of resident processes that began with the task `first`."""
 
 
 def is_misplaced(workload: WorkloadStatus) -> bool:

@@ -17,12 +17,16 @@ from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources import job_status, jobs, labels
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
+from fedoperator.rounds.workloads import workload_name
+from fedoperator.runtime import status_file
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
-from fedoperator.sites.agent.runner.base import Runner, is_misplaced
-from fedoperator.sites.agent.runner.workloads import build_pod_workload
+from fedoperator.sites.agent.runner.base import Host, Runner, is_misplaced
+from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence, build_pod_workload
 from fedoperator.sites.consent_check import Consent, is_expired, parse_consent
+from fedtrain.contract import HUB_ENV, SITE_HUB_ENV
 
 
 class JobRunner(Runner):
@@ -60,6 +64,10 @@ class JobRunner(Runner):
         return None
 
     def start(self, offer: Offer, consent: Consent) -> None:
+        self.create_job(offer, consent, None)
+
+    def create_job(self, offer: Offer, consent: Consent, residence: Residence | None) -> None:
+        """Create the Job for a task; with a `residence`, its pods take further ones."""
         # A trial starts even if its consent has unmet requirements.
         if refused := "; ".join(self._chart.find_refused(consent.spec.give.trainer)):
             raise errors.RequestRejected(refused)
@@ -68,7 +76,11 @@ class JobRunner(Runner):
             offer, consent.spec.give, self._namespace.name, self._chart.security
         )
         workload = replace(workload, training=self._chart.pin_defaults(workload.training))
+        if residence is not None:
+            workload = residence.apply_to(workload, offer, consent.spec.give)
         job = jobs.build_job(workload, "", self._chart.defaults)
+        if residence is not None:
+            _set_hub(job, *residence.hub)
         reference = {"apiVersion": API_VERSION, "kind": KIND, "name": consent.name, "uid": owner}
         job["metadata"]["ownerReferences"] = [{**reference, "controller": True}]
         job["metadata"]["annotations"][labels.OFFER_ID_ANNOTATION] = offer.id
@@ -135,5 +147,51 @@ class JobRunner(Runner):
         return workload
 
 
+class JobHost(JobRunner, Host):
+    """Also starts Jobs whose pods stay. Such a Job cannot show how each of its tasks has ended, so
+    the outcomes are files in the agent's `folder`, as they are without Kubernetes."""
+
+    token_mode = 0o640  # the pods may share only the claim's group with the agent
+    keeps_logs = False
+
+    def __init__(
+        self, namespace: NamespaceCache, site: str, chart: ChartSettings, folder: RunDir
+    ) -> None:
+        super().__init__(namespace, site, chart)
+        self._folder = folder
+        found = (status_file.read(path.name, folder) for path in folder.children.iterdir())
+        self._outcomes = {outcome.name: outcome for outcome in found if outcome is not None}
+
+    def statuses(self) -> Mapping[str, WorkloadStatus]:
+        return {**super().statuses(), **self._outcomes}
+
+    def launch(self, offer: Offer, consent: Consent, residence: Residence) -> None:
+        self.create_job(offer, consent, residence)
+
+    def record(self, outcome: WorkloadStatus) -> None:
+        (self._folder.children / outcome.name).mkdir(exist_ok=True)
+        status_file.write(outcome, self._folder)
+        self._outcomes[outcome.name] = outcome
+
+    def locate_log(self, offer: Offer, first: AttemptKey) -> str:
+        name = workload_name(offer.task.training, first)
+        return f"kubectl logs job/{name} -n {self._namespace.name}"
+
+    def stop(self, workload: WorkloadStatus) -> None:
+        if self._outcomes.pop(workload.name, None) is None:
+            super().stop(workload)
+        else:  # it has the uid of a Job that may be doing the next task
+            self._folder.remove_workload(workload.name)
+
+
+def _set_hub(job: Object, host: str, port: int) -> None:
+    """Point a resident Job at the agent's own address, which needs neither a Service nor DNS."""
+    environment = job["spec"]["template"]["spec"]["containers"][0]["env"]
+    next(one for one in environment if one["name"] == HUB_ENV)["value"] = f"{host}:{port}"
+    environment.append({"name": SITE_HUB_ENV, "value": "1"})
+
+
 def _offer_id(job: Object) -> str:
-    return str(job["metadata"]["annotations"][labels.OFFER_ID_ANNOTATION])
+    """The name under which the Job's status is listed."""
+    suffix = RESIDENT_SUFFIX if labels.is_resident(job) else ""
+    return f"{job['metadata']['annotations'][labels.OFFER_ID_ANNOTATION]}{suffix}"

@@ -5,17 +5,21 @@ from dataclasses import replace
 from datetime import datetime
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
+from fedoperator.rounds.observed import AttemptKey, WorkloadState, WorkloadStatus
+from fedoperator.rounds.workloads import workload_name
 from fedoperator.runtime.executor import Executor
-from fedoperator.runtime.local_commands import Machine
+from fedoperator.runtime.local_commands import HubAddress, Machine
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.runner import workloads
-from fedoperator.sites.agent.runner.base import Runner
+from fedoperator.sites.agent.runner.base import Host
 from fedoperator.sites.consent_check import Consent
 
 
-class ProcessRunner(Runner):
+class ProcessRunner(Host):
     """Starts new processes for each task."""
+
+    token_mode = 0o600
+    keeps_logs = True
 
     def __init__(self, machine: Machine, executor: Executor) -> None:
         self._machine = machine
@@ -37,6 +41,19 @@ class ProcessRunner(Runner):
         self._executor.create(workloads.build_process_workload(offer, given), machine)
         self._offers[offer.id] = offer
 
+    def launch(self, offer: Offer, consent: Consent, residence: workloads.Residence) -> None:
+        given, hub = consent.spec.give, HubAddress(port=residence.hub[1])
+        machine = replace(workloads.machine_for(offer, given, self._machine), hub=hub)
+        workload = workloads.build_process_workload(offer, given)
+        self._executor.create(residence.apply_to(workload, offer, given), machine)
+
+    def record(self, outcome: WorkloadStatus) -> None:
+        self._executor.record(outcome)
+
+    def locate_log(self, offer: Offer, first: AttemptKey) -> str:
+        name = workload_name(offer.task.training, first)
+        return f"logs/{offer.task.uid}.{name}{workloads.RESIDENT_SUFFIX}.log"
+
     def is_allowed(self, workload: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
         # A new agent kills the processes of the last one, so it knows every unfinished offer.
         return not consents.check(self._offers[workload.name], now, is_newest=False).violations
@@ -44,6 +61,3 @@ class ProcessRunner(Runner):
     def stop(self, workload: WorkloadStatus) -> None:
         self._offers.pop(workload.name, None)
         self._executor.delete(workload)
-
-    def close(self) -> None:
-        """Release what the runner holds besides the executor's processes."""

@@ -1,6 +1,6 @@
 """Builds the `Workload` for a task from the coordinator's offer and the consent's spec.give."""
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fedoperator.api.adapters import BaseCopy
@@ -31,17 +31,31 @@ _BASE_CLAIM = "base"
 IDENTITY_SECRET = "identity"  # noqa: S105 (the name of a Secret)
 """Without Kubernetes, this made-up Secret stands for the folder with the site's identity."""
 
+RESIDENT_SUFFIX = "-resident"
+"""Resident processes outlive their first task, so they are listed under its id with this suffix."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Residence:
+    """The hub's address, and the folder of `resident_folders`, for processes that stay."""
+
+    hub: tuple[str, int]
+    ledger: str | None
+
+    def apply_to(self, workload: W, offer: Offer, given: SiteSettings) -> W:
+        ledger = self.ledger and str(copies.copy_path(offer, given, self.ledger))
+        return replace(workload, resident=True, ledger=ledger)
+
 
 class ProcessWorkload(Workload):
     """A task that runs as processes of this machine. Its name is the id of its offer, because a
-    site may work for several trainings of the same name. Resident processes outlive that offer,
-    and add a suffix."""
+    site may work for several trainings of the same name."""
 
     __slots__ = ()
 
     @property
     def name(self) -> str:
-        return f"{self.training.uid}.{super().name}{'-resident' if self.resident else ''}"
+        return f"{self.training.uid}.{super().name}{RESIDENT_SUFFIX if self.resident else ''}"
 
 
 class PodWorkload(Workload):
