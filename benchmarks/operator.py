@@ -174,7 +174,7 @@ def progress(folder: Path, root: Path, each: int = 10, seconds: float = 150) -> 
             ("the same in long rounds without progress", "0", str(count(silent, alone))),
             (
                 f"the gateway's writes to Jobs, with {played.sent} records and with none",
-                "equal",
+                "about equal",
                 f"{count(talking, gateway)} and {count(silent, gateway)}",
             ),
             *_costs(w, running),

@@ -4,6 +4,7 @@ import contextlib
 import http.server
 import json
 import os
+import selectors
 import subprocess
 import sys
 import threading
@@ -57,10 +58,19 @@ def play_pods(trainings: Sequence[Object]) -> Iterator[None]:
             self.end_headers()
             self.wfile.write(build_record(*pods[self.connection.getsockname()[0]]))
 
+    def answer() -> None:
+        while not stopped.is_set():
+            for ready, _ in listeners.select(timeout=0.5):
+                ready.data.handle_request()
+
     with contextlib.ExitStack() as stack:
+        stopped, listeners = threading.Event(), stack.enter_context(selectors.DefaultSelector())
         for address in pods:
             server = stack.enter_context(http.server.HTTPServer((address, PROGRESS_PORT), Pod))
-            threading.Thread(target=server.serve_forever, args=(2,), daemon=True).start()
+            listeners.register(server, selectors.EVENT_READ, server)
+        (thread := threading.Thread(target=answer)).start()
+        stack.callback(thread.join)
+        stack.callback(stopped.set)
         yield
 
 
