@@ -40,6 +40,9 @@ spec:
     - name: Network
       type: string
       jsonPath: .status.context.network.verdict
+    - name: Activity
+      type: string
+      jsonPath: .status.activity.summary
     schema:
       openAPIV3Schema:
         type: object
@@ -1850,6 +1853,10 @@ spec:
                     type: boolean
                     description: Whether the agent follows person, columns and labelMap in spec.give,
                       and spec.allow.counts, which agents before 0.3.0 reject.
+                  canSetLiveLoss:
+                    type: boolean
+                    description: Whether the agent follows spec.liveLoss, which agents before 0.4.0
+                      reject. Their CRD drops both fields.
                   network:
                     description: 'On a cluster: whether the NetworkPolicy that keeps a script from
                       sending data out is enforced. The agent measures that with a test pod, and does
@@ -1949,6 +1956,99 @@ spec:
                 description: 'Without Kubernetes: how long the script of a training with resident
                   pods may keep running after a task, as set by `fedtrain site run --resident`. If
                   unset, it ends with each task.'
+              activity:
+                description: How far the site's tasks are. It is for the owner, so it also has what
+                  may not leave the site, such as steps and loss under a privacy budget. On a cluster,
+                  it lists the tasks that have run for 30 seconds, and the agent changes it at most
+                  that often.
+                properties:
+                  updatedAt:
+                    description: When the agent last refreshed this.
+                    format: date-time
+                    type: string
+                  summary:
+                    description: Stage and step of the first entry of `tasks`, like Training 1200/4580.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  tasks:
+                    description: The running tasks that report their progress, those of the newest
+                      round first.
+                    items:
+                      description: How far a task is. Its own pods report the figures, and nothing
+                        checks them.
+                      properties:
+                        name:
+                          description: Name of the participant that does the task; empty for fedtrain's
+                            own tasks.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        role:
+                          description: Role of the task, such as train, evaluate or alone.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        round:
+                          description: Number of the round that the task belongs to.
+                          type: integer
+                        attempt:
+                          description: Number of the attempt at the task.
+                          type: integer
+                        stage:
+                          description: Starting, Loading, ReadingData, Training, Evaluating or Uploading.
+                            It is Running if the task reports no progress, which the coordinator never
+                            gets with a privacy budget.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        startedAt:
+                          format: date-time
+                          type: string
+                          description: When all pods of the attempt were first ready.
+                        step:
+                          type: integer
+                          description: Finished optimizer steps in the stage Training, and finished
+                            records in other stages.
+                        total:
+                          type: integer
+                          description: Number of steps or records in the stage, if the task knows
+                            it.
+                        loss:
+                          type: number
+                          description: Mean training loss of the last ten steps. The coordinator gets
+                            none for sealed updates, or from a site whose owner has not allowed it.
+                        speed:
+                          type: number
+                          description: Tokens, records or steps per second, as `unit` says.
+                        unit:
+                          maxLength: 253
+                          title: text
+                          type: string
+                          description: 'What `speed` counts: Tokens, Records or Steps.'
+                        gpuMemory:
+                          type: integer
+                          description: The most bytes that the task's first process has reserved on
+                            its GPU.
+                        endsAt:
+                          format: date-time
+                          type: string
+                          description: When the stage is expected to end.
+                        advancedAt:
+                          format: date-time
+                          type: string
+                          description: When the task last advanced.
+                      required:
+                      - role
+                      - round
+                      - stage
+                      type: object
+                    maxItems: 20
+                    type: array
+                    x-kubernetes-list-type: atomic
+                required:
+                - updatedAt
+                type: object
               sent:
                 description: Counters of the task outputs that have left the site. The agent counts
                   an output before it sends the first byte, and again if it continues the upload after

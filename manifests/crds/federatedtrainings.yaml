@@ -4522,8 +4522,8 @@ spec:
                           type: integer
                         stage:
                           description: Starting, Loading, ReadingData, Training, Evaluating or Uploading.
-                            It is Running if the task reports no progress, which it never does with
-                            a privacy budget.
+                            It is Running if the task reports no progress, which the coordinator never
+                            gets with a privacy budget.
                           maxLength: 253
                           title: text
                           type: string
@@ -4541,8 +4541,8 @@ spec:
                             it.
                         loss:
                           type: number
-                          description: Mean training loss of the last ten steps. It is missing for
-                            sealed updates, and for a site whose owner has not allowed it.
+                          description: Mean training loss of the last ten steps. The coordinator gets
+                            none for sealed updates, or from a site whose owner has not allowed it.
                         speed:
                           type: number
                           description: Tokens, records or steps per second, as `unit` says.

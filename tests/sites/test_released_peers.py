@@ -1,5 +1,6 @@
 """Released agents train with today's gateway, and today's agent with a released gateway."""
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import pytest
 import yaml
 from safetensors.numpy import load_file
 
-from benchmarks.harness.coordinator import PATHS
+from benchmarks.harness.coordinator import PATHS, coordinating, until
 from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands
 from fedoperator.sites import results
@@ -19,6 +20,8 @@ from fedoperator.sites.agent.ledger.location import Location
 from fedtrain.privacy import ledger
 from tests.support.releases import LATEST, unpack_release
 from tests.support.sealing_commands import ABOUT, command
+from tests.support.sites.agent import FORGES, HURRIED, Agent
+from tests.support.sites.http_proxy import http_proxy
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -139,6 +142,22 @@ def test_a_training_runs_to_its_end(agent: str, gateway: str, tmp_path: Path) ->
         assert "cannot patch" not in said
         (result,) = stored
         np.testing.assert_array_equal(load_file(result / "model.safetensors")["w"], weights)
+
+
+def test_a_released_gateway_gets_no_record_of_progress(tmp_path: Path, monkeypatch) -> None:
+    released = unpack_release(LATEST, tmp_path / LATEST)
+    monkeypatch.setattr("benchmarks.harness.coordinator.PATHS", released)
+    with (
+        coordinating(tmp_path / "run") as gateway,
+        http_proxy(gateway.listening.getsockname()[1]) as proxy,
+        contextlib.closing(Agent(gateway, tmp_path / "site", url=proxy.url)) as agent,
+    ):
+        (agent.home / "scripts" / "train.py").write_text(FORGES)
+        agent.program = (*HURRIED, "fedoperator.cli")
+        agent.start("--yes")
+        gateway.offer("north", gateway.model())
+        until(lambda: "step 7/9" in agent.said, 60)  # several records have been due by then
+    assert not [request for request in proxy.passed if request.path.endswith("/progress")]
 
 
 @for_release

@@ -31,7 +31,7 @@ class TaskActivity(StatusModel):
 
     stage: ShortText
     """Starting, Loading, ReadingData, Training, Evaluating or Uploading. It is Running if the task
-    reports no progress, which it never does with a privacy budget."""
+    reports no progress, which the coordinator never gets with a privacy budget."""
 
     started_at: datetime | None = None
     """When all pods of the attempt were first ready."""
@@ -43,8 +43,8 @@ class TaskActivity(StatusModel):
     """Number of steps or records in the stage, if the task knows it."""
 
     loss: float | None = None
-    """Mean training loss of the last ten steps. It is missing for sealed updates, and for a site
-    whose owner has not allowed it."""
+    """Mean training loss of the last ten steps. The coordinator gets none for sealed updates, or
+    from a site whose owner has not allowed it."""
 
     speed: float | None = None
     """Tokens, records or steps per second, as `unit` says."""

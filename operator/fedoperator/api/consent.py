@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field
 
+from fedoperator.api.activity import MAX_TASKS, TaskActivity
 from fedoperator.api.adapters import BaseCopy, BaseDigest, HubName, Revision
 from fedoperator.api.base import (
     KEYED_BY_NAME,
@@ -396,6 +397,8 @@ class ConsentSpec(Model):
 
     @property
     def allows_live_loss(self) -> bool:
+        if self.allow is None or self.allow.budget is not None:
+            return False
         return bool(self.live_loss) and (self.leaves is None or "loss" in self.leaves.metrics)
 
     @property
@@ -486,6 +489,10 @@ class RequestContext(StatusModel):
     """Whether the agent follows person, columns and labelMap in spec.give, and spec.allow.counts,
     which agents before 0.3.0 reject."""
 
+    can_set_live_loss: bool | None = None
+    """Whether the agent follows spec.liveLoss, which agents before 0.4.0 reject. Their CRD drops
+    both fields."""
+
     network: NetworkReport | None = None
 
 
@@ -524,6 +531,21 @@ class CheckReport(StatusModel):
     """File in the agent's folder with what may quote data, such as an example record."""
 
 
+class SiteActivity(StatusModel):
+    """How far the site's tasks are. It is for the owner, so it also has what may not leave the
+    site, such as steps and loss under a privacy budget. On a cluster, it lists the tasks that have
+    run for 30 seconds, and the agent changes it at most that often."""
+
+    updated_at: datetime
+    """When the agent last refreshed this."""
+
+    summary: ShortText = ""
+    """Stage and step of the first entry of `tasks`, like Training 1200/4580."""
+
+    tasks: Annotated[list[TaskActivity], Field(max_length=MAX_TASKS)] = []
+    """The running tasks that report their progress, those of the newest round first."""
+
+
 class ConsentStatus(StatusModel):
     """The report of the site's agent to the owner of the data."""
 
@@ -552,6 +574,8 @@ class ConsentStatus(StatusModel):
     resident: Duration | None = None
     """Without Kubernetes: how long the script of a training with resident pods may keep running
     after a task, as set by `fedtrain site run --resident`. If unset, it ends with each task."""
+
+    activity: SiteActivity | None = None
 
     sent: SentCounters = SentCounters()
 

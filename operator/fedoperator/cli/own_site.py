@@ -93,6 +93,7 @@ def read_namespace(server: "KubeClient") -> Site:
 
 def read_folder(given: Path, wanted: str | None = None) -> Site:
     """The consents in an agent's folder, or those of the `wanted` name. Raises UsageError."""
+    from fedoperator.sites.agent import activity_file
     from fedoperator.sites.agent.consent import yaml_file
     from fedoperator.sites.agent.consent.file_store import FileConsentStore
 
@@ -105,7 +106,8 @@ def read_folder(given: Path, wanted: str | None = None) -> Site:
         raise UsageError(f"{given} has no request {wanted[:90]!r}; its requests: {names}")
     files = [yaml_file.load(path) for path in chosen]
     errors = {file.consent.name: file.errors[0] for file in files if file.errors}
-    consents = [file.consent for file in files]
+    running = activity_file.read(folder)
+    consents = [file.consent.with_status(activity=running.get(file.consent.name)) for file in files]
     return Site(flags=store.flags, consents=consents, errors=errors, folder=folder)
 
 

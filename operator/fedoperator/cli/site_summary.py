@@ -12,6 +12,7 @@ from fedoperator.cli.own_site import Site
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, pluralize
+from fedoperator.rounds.activity_text import format_progress
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import results
@@ -93,6 +94,10 @@ def _describe_consent(site: Site, consent: Consent) -> _Fields:
     if is_allowed:
         on_cluster = site.folder is None
         yield "Data", request_text.describe_data(consent, consent.spec, on_cluster=on_cluster)
+    if (shown := status.activity) is not None:
+        for task in shown.tasks:
+            what = f"{task.role} in round {task.round}, as of {shown.updated_at:%H:%M:%S %Z}"
+            yield "Running", f"{what}: {format_progress(task, shown.updated_at)}"
     yield "Sent", describe_sent(consent)
     yield "Ledger", _describe_ledger(site, consent)
     failures = list(list_failures(site, consent))

@@ -10,7 +10,7 @@ class Route(enum.Enum):
     """Returns the site's `Listing`. With `?after=MARK`, it first waits up to 10 s for a change."""
     PROGRESS = "POST PUT /v1/offers/{id}"
     """Stores a task's `Progress`."""
-    LIVE_PROGRESS = "POST /v1/offers/{id}/progress"
+    LIVE_PROGRESS = "POST PUT /v1/offers/{id}/progress"
     """Takes a running task's `ProgressRecord`, if the listing has `takesProgress`."""
     MODEL_FILE = "GET /v1/offers/{id}/model/{file}"
     """Returns a file of the task's global model."""

@@ -12,12 +12,13 @@ from fedoperator.api.activity import TaskActivity
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.site import ConsentState
 from fedoperator.api.training import Training
-from fedoperator.common.formatting import format_bytes, join_first, truncate
+from fedoperator.common.formatting import join_first, truncate
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import absence
 from fedoperator.rounds.activity import format_left
+from fedoperator.rounds.activity_text import STAGES, format_steps, format_until, list_figures
 from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, UPLOADING
-from fedtrain.contract import Role, Stage
+from fedtrain.contract import Role
 
 MAX_ROWS = 12
 HEADERS = ("participant", "task", "stage", "progress", "figures", "time")
@@ -39,13 +40,6 @@ _WORK = {
     Role.PERSONALIZE: "fine-tuning the final model",
     Role.ALONE: "training each participant alone",
     Role.SCORE: "adding up the scores",
-}
-_STAGES: Mapping[str, str] = {
-    Stage.LOADING: "loading the model",
-    Stage.READING: "reading data",
-    Stage.TRAINING: "training",
-    Stage.EVALUATING: "evaluating",
-    Stage.UPLOADING: "uploading",
 }
 _WAITS = {
     **dict.fromkeys(absence.AWAITS_CONSENT, "waiting for consent"),
@@ -224,26 +218,15 @@ def _build_row(
         row = replace(row, time=f"for {format_left((now - task.started_at).total_seconds())}")
     if found is None:
         return row
-    steps = _join("/", *(str(n) for n in (found.step, found.total) if n is not None))
-    left = _format_until(found.ends_at, now)
+    left = format_until(found.ends_at, now)
     return replace(
         row,
-        stage=_STAGES.get(found.stage, stage),
+        stage=STAGES.get(found.stage, stage),
         share=found.step / found.total if found.step is not None and found.total else None,
-        steps=steps and f"{'step' if found.stage == Stage.TRAINING else 'record'} {steps}",
-        figures=", ".join(_list_figures(found)),
+        steps=format_steps(found),
+        figures=", ".join(list_figures(found)),
         time=f"{left} left" if left else row.time,
     )
-
-
-def _list_figures(task: TaskActivity) -> Iterator[str]:
-    if task.loss is not None:
-        yield f"loss {task.loss:.4g}"
-    if task.speed is not None and task.unit:
-        speed = f"{task.speed:,.0f}" if task.speed >= 100 else f"{task.speed:.3g}"
-        yield f"{speed} {task.unit.lower()}/s"
-    if task.gpu_memory:
-        yield f"GPU {format_bytes(task.gpu_memory)}"
 
 
 def _list_waits(rows: Sequence[Row], sites: Sequence[SiteView]) -> Iterator[str]:
@@ -259,18 +242,11 @@ def _describe_end(training: Training, now: datetime | None) -> str:
     activity, status = training.status.activity, training.status
     if activity is None or activity.round != status.round:
         return ""
-    own, last = _format_until(activity.round_ends_at, now), _format_until(activity.ends_at, now)
+    own, last = format_until(activity.round_ends_at, now), format_until(activity.ends_at, now)
     if not last:
         return ""
     is_worth_it = own and own != last and (activity.round_seconds or 60) >= 10
     return f"last round ends in about {last}" + (f", this one in {own}" if is_worth_it else "")
-
-
-def _format_until(end: datetime | None, now: datetime | None) -> str:
-    """Empty for an end that has passed, which says nothing."""
-    if end is None or now is None or end <= now:
-        return ""
-    return format_left((end - now).total_seconds())
 
 
 def _join(separator: str, *parts: str) -> str:

@@ -68,7 +68,7 @@ def build(
             end = round_end + timedelta(seconds=min(later, _LONGEST))
     return Activity.model_construct(
         updated_at=now,
-        summary=_summarize(tasks[0]) if tasks else "",
+        summary=summarize(tasks[0]) if tasks else "",
         left="" if end is None else format_left((end - now).total_seconds()),
         round=current.spec.round,
         round_seconds=seconds,
@@ -126,12 +126,21 @@ def describe_task(
         return bare.replace(stage=str(Stage.UPLOADING))
     if record is None or task.state != "Running" or task.reason == SITE_AWAY:
         return bare
+    return describe_record(key, record, now).replace(started_at=bare.started_at)
+
+
+def describe_record(key: AttemptKey, record: ProgressRecord, now: datetime) -> TaskActivity:
+    """A running task, of which only its `record` is known."""
 
     def shift(seconds: float) -> datetime:
         return (now + timedelta(seconds=seconds + 0.5)).replace(microsecond=0)
 
     left, idle = record.seconds_left, record.seconds_idle
-    return bare.replace(
+    return TaskActivity(
+        name=key.participant,
+        role=str(key.role),
+        round=key.round,
+        attempt=key.attempt,
         stage=str(record.stage),
         step=record.step,
         total=record.total,
@@ -157,7 +166,8 @@ def _rank_slowest(task: TaskActivity) -> tuple[int, bool, float, str]:
     return -task.round, task.stage == Stage.UPLOADING, -end, task.name
 
 
-def _summarize(task: TaskActivity) -> str:
+def summarize(task: TaskActivity) -> str:
+    """The stage and step for a column of kubectl, like `Training 1200/4580`."""
     if task.step is None:
         return task.stage
     return f"{task.stage} {task.step}" + ("" if task.total is None else f"/{task.total}")

@@ -44,7 +44,8 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     made = await agent.consent()
     assert "spec" not in made
     assert made["status"]["context"].pop("network")["verdict"] == "NotChecked"
-    assert made["status"]["context"] == {"coordinator": agent.coordinator.url, "canSetPerson": True}
+    abilities = {"canSetPerson": True, "canSetLiveLoss": True}
+    assert made["status"]["context"] == {"coordinator": agent.coordinator.url, **abilities}
     assert await agent.harness.jobs() == {}
 
     await agent.allow(offer)

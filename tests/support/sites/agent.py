@@ -17,6 +17,9 @@ from benchmarks.harness.coordinator import PATHS, Coordinator, until
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.runtime import processes
 
+HURRIED = ("-P", str(Path(__file__).with_name("hurried_agent.py")))
+"""Python's arguments to run the module after them with short intervals between records."""
+
 SCRIPT = '''
 """Adds 1 to every number of the model."""
 
@@ -40,6 +43,24 @@ for rnd in rounds(model, evaluate=evaluate):
     model["w"] += 1
     rnd.submit(samples=10, metrics={"loss": 0.5, "ada": 1.0})
 '''
+FORGES = '''
+"""Writes both of the launcher's files itself, with every figure, and then hangs."""
+
+import json, os, time
+from pathlib import Path
+
+from fedtrain.contract import decode_task, progress_file, task_id
+
+task = decode_task(os.environ["FEDTRAIN_TASK"])
+record = {"uid": task.uid, "task": task_id(task), "stage": "Training", "step": 7, "total": 9}
+record |= {"loss": 0.25, "speed": 40, "unit": "Tokens", "gpu_memory": 2**30}
+record |= {"seconds_left": 261000, "seconds_idle": 0}
+time.sleep(0.2)  # the launcher writes once, and not again while the script reports nothing
+for for_owner in (False, True):
+    name = progress_file(task.role, for_owner=for_owner)
+    Path(os.environ["FEDTRAIN_PROGRESS"], name).write_text(json.dumps(record))
+time.sleep(600)
+'''
 
 
 @dataclass
@@ -51,6 +72,7 @@ class Agent:
     started: list[subprocess.Popen[bytes]] = field(default_factory=list)
     url: str = ""
     """The address of a relay to the gateway, if the agent uses one."""
+    program: tuple[str, ...] = ("-m", "fedoperator.cli")
 
     def __post_init__(self) -> None:
         (self.home / "scripts").mkdir(parents=True)
@@ -70,7 +92,7 @@ class Agent:
         answer questions there.
         """
         scripts = str(self.home / "scripts")
-        command = [sys.executable, "-m", "fedoperator.cli", "site", "run"]
+        command = [sys.executable, *self.program, "site", "run"]
         command.append(self.url or self.coordinator.url)
         command += ["--name=north", f"--scripts={scripts}", f"--out={self.out}", *options]
         with (self.home / "said").open("a") as output:

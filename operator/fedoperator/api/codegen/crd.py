@@ -58,6 +58,7 @@ _CONSENT_COLUMNS = (
     ("State", ".status.state", "string"),
     ("Sent", ".status.sent.updates", "integer"),
     ("Network", ".status.context.network.verdict", "string"),
+    ("Activity", ".status.activity.summary", "string"),
 )
 
 

@@ -2,12 +2,22 @@
 
 from datetime import timedelta
 
+from fedoperator.api.consent import SiteActivity
 from fedoperator.common.formatting import pluralize
 from fedoperator.report import forms, markup, widgets
 from fedoperator.report.forms import Live
 from fedoperator.report.markup import Raw, element, join
 from fedoperator.report.owner import terms
 from fedoperator.report.owner.values import Running, SitePage
+from fedoperator.rounds.activity_text import format_progress
+from fedtrain.contract import Role
+
+_TASKS: dict[str, str] = {
+    Role.TRAIN: "Your update",
+    Role.EVALUATE: "The test of the shared model",
+    Role.PERSONALIZE: "Your adapted model",
+    Role.ALONE: "Your comparison model",
+}
 
 
 def render(site: SitePage, live: Live | None) -> Raw:
@@ -32,6 +42,7 @@ def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw
     return widgets.card(
         join([terms.name_training(training, running.allow.training), _render_state(site, running)]),
         _render_progress(running),
+        _render_tasks(running.progress) if running.progress else None,
         widgets.facts(facts),
         _render_failures(running, live),
         forms.render_withdraw(live, running.form) if live else None,
@@ -48,7 +59,9 @@ def _render_state(site: SitePage, running: Running) -> Raw:
     if running.activity is None:
         return widgets.badge("Allowed", "info")
     # A site is not told when a coordinator disappears.
-    if running.activity.time < f"{site.now - timedelta(days=1):%Y-%m-%d %H:%M:%S}":
+    yesterday, shown = site.now - timedelta(days=1), running.progress
+    is_working = shown is not None and shown.updated_at > yesterday
+    if not is_working and running.activity.time < f"{yesterday:%Y-%m-%d %H:%M:%S}":
         return widgets.badge(f"No new step since {running.activity.time[:10]}", "warn")
     return widgets.badge("Running", "info")
 
@@ -61,6 +74,18 @@ def _render_progress(running: Running) -> Raw | None:
         return widgets.paragraph(f"Round {number:,}")
     text = f"Round {number:,} of {planned:,} planned"
     return join([widgets.paragraph(text), widgets.bar(number, planned, text)])
+
+
+def _render_tasks(shown: SiteActivity) -> Raw:
+    """The figures come with their time, because an agent that is down cannot take them back."""
+    parts = []
+    for task in shown.tasks:
+        what = f"{_TASKS.get(task.role, task.role)} in round {task.round:,}"
+        text = f"{what}: {format_progress(task, shown.updated_at)}"
+        parts.append(widgets.paragraph(text))
+        if task.step is not None and task.total:
+            parts.append(widgets.bar(task.step, task.total, text))
+    return join([*parts, markup.note(f"As of {shown.updated_at:%Y-%m-%d %H:%M:%S} UTC.")])
 
 
 def _render_failures(running: Running, live: Live | None) -> Raw | None:

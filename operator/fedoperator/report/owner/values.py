@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from fedoperator.api.consent import DEFAULT_LEDGER, Permissions, RequestContext
+from fedoperator.api.consent import DEFAULT_LEDGER, Permissions, RequestContext, SiteActivity
 from fedoperator.api.guarantee import Exposure
 from fedoperator.report.forms import RequestForm
 from fedoperator.verdicts.guarantee import Guarantee
@@ -82,6 +82,7 @@ class Running:
     Args:
         round: That of the site's last task, or None if the log is unknown.
         activity: The log's last entry about it.
+        progress: How far its running tasks are.
         quotes: Why tasks have failed.
     """
 
@@ -92,6 +93,7 @@ class Running:
     sent: str
     round: int | None = None
     activity: "LogLine | None" = None
+    progress: SiteActivity | None = None
     is_suspended: bool = False
     failures: int = 0
     quotes: Sequence[str] = ()

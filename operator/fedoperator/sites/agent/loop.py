@@ -32,7 +32,7 @@ from fedoperator.sites.consent_check import consent_name
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER = "cluster", "second agent", "notices", "ledger"
-_TOPICS = {GATEWAY, REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER}
+_TOPICS = {GATEWAY, REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER, live_progress.TOPIC}
 """The terminal's topics, besides offer ids."""
 
 
@@ -61,6 +61,7 @@ def poll(agent: Agent) -> bool:
         agent.recorder.poll(agent.tasks or ())
         if agent.tasks is not None:
             agent.results.poll(agent.trainings or {})
+        live_progress.show_progress(agent)
     except errors.ClusterError as error:  # the next poll tries again
         agent.terminal.set_status(_CLUSTER, f"waiting for the cluster's API server: {error}")
         return False

@@ -24,6 +24,7 @@ from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedtrain.contract import ProgressRecord
 
 
 @dataclass(slots=True, kw_only=True)
@@ -37,6 +38,9 @@ class TaskRecord:
         has_fetched: Whether this process has downloaded the task's model or update set.
         repeated: The uid of the workload that was discarded because its output was gone.
         progress_at: When the task's record of progress was last due, in monotonic seconds.
+        line_at: When the last line about its progress was printed, or it first had a record.
+        is_long: Whether it has run long enough for such a line.
+        last_read: Its last record and when that was new, by whether it is the owner's.
     """
 
     reported: Progress | None = None
@@ -47,6 +51,9 @@ class TaskRecord:
     has_fetched: bool = False
     repeated: str | None = None
     progress_at: float | None = None
+    line_at: float | None = None
+    is_long: bool = False
+    last_read: dict[bool, tuple[ProgressRecord, float]] = field(default_factory=dict)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -67,6 +74,8 @@ class Agent:
         verified: (training uid, base model digest) → the file stats when that digest last matched.
         checks: The owner's trials, which run and clean up tasks of their own.
         swept_at: When the agent started or last looked for unused files, in monotonic seconds.
+        shown_at: When it last read the progress of its tasks for the owner.
+        written_at: When it last wrote that to each FederatedConsent, if that is recent.
     """
 
     folder: RunDir
@@ -88,6 +97,8 @@ class Agent:
     verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
     checks: Checks = field(default_factory=Checks)
     swept_at: float = field(default_factory=time.monotonic)
+    shown_at: float | None = None
+    written_at: dict[str, float] = field(default_factory=dict)
     transfers: Transfers = field(init=False)
     results: ResultKeeper = field(init=False)
     recorder: AuditRecorder = field(init=False)

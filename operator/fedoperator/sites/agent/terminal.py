@@ -38,7 +38,7 @@ class Terminal:
     def log(self, text: str) -> None:
         """Print and record a text that is safe for a terminal. Only its first line gets the time,
         so that a manifest in it can be pasted."""
-        self._print(text)
+        self.show(text)
         self.record(text)
 
     def record(self, text: str) -> None:
@@ -48,7 +48,7 @@ class Terminal:
             _append(self._file, f"{time} {text}\n")
         except OSError as error:
             if not self._is_file_failing:
-                self._print(escape.line(f"cannot write to {self._file}: {error.strerror}"))
+                self.show(escape.line(f"cannot write to {self._file}: {error.strerror}"))
             self._is_file_failing = True
         else:
             self._is_file_failing = False
@@ -67,7 +67,8 @@ class Terminal:
         for line in held:
             print(line, flush=True)
 
-    def _print(self, text: str) -> None:
+    def show(self, text: str) -> None:
+        """Like `log`, but without the log file, in which a frequent line would displace others."""
         line = f"{datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {text}"
         if self._held is None:
             print(line, flush=True)

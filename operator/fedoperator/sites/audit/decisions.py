@@ -52,7 +52,7 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
         changes.append({"event": REFUSED, "uid": refuse, **replaced})
     if spec is not None and allow is not None:
         terms = spec.model_dump(
-            mode="json", by_alias=True, exclude_defaults=True, include=set(_PARTS)
+            mode="json", by_alias=True, exclude_defaults=True, include={*_PARTS, "live_loss"}
         )
         digest = log.hash_line(json.dumps(terms, sort_keys=True).encode())
         given = {"uid": allow.training, "digest": digest, **_hide_variables(terms)}
@@ -96,3 +96,5 @@ def _list_changed_fields(old: Entry, new: Entry) -> Iterator[str]:
         for name in sorted(before.keys() | after.keys()):
             if before.get(name) != after.get(name):
                 yield f"{part}.{name}"
+    if old.get("liveLoss") != new.get("liveLoss"):
+        yield "liveLoss"

@@ -26,6 +26,7 @@ _WORK = {
     "alone": "train a comparison model on your data alone",
     "open": "help to open the sum of the sealed updates",
 }
+_LIVE_LOSS = " The coordinator may watch the training loss, unless your other terms keep it here."
 _SEALING = {
     uploads.SEALED: "sealed and signed",
     uploads.SIGNED: "signed but not sealed",
@@ -102,11 +103,12 @@ def _describe_consent(entry: Entry) -> str:
     terms = "without requiring noise"
     if isinstance(budget, dict):
         terms = f"with at most epsilon {_quote_limit(budget.get('epsilon'))} for each person"
+    loss = _LIVE_LOSS if entry.get("liveLoss") is True else ""
     if entry["event"] == decisions.GIVEN:
-        return f"You allowed the training{until}, {terms}.{_describe_replaced(entry)}"
+        return f"You allowed the training{until}, {terms}.{loss}{_describe_replaced(entry)}"
     changed = entry["changed"] if isinstance(entry.get("changed"), list) else []
     names = join_first([_quote(str(name).rpartition(".")[2]) for name in changed], 8)
-    return f"You changed your consent ({names}). It now allows the training{until}, {terms}."
+    return f"You changed your consent ({names}). It now allows the training{until}, {terms}.{loss}"
 
 
 def _describe_replaced(entry: Entry) -> str:

@@ -57,6 +57,12 @@ def add_parser(commands: parsing.Commands) -> None:
         help="privacy ledger to use for a separate group of people; `default` is the site's "
         "shared ledger",
     )
+    parser.add_argument(
+        "--live-loss",
+        action=argparse.BooleanOptionalAction,
+        help="let the coordinator watch the training loss during a round, unless there is a "
+        "privacy budget or updates are sealed; off until you set it",
+    )
     answer = parser.add_mutually_exclusive_group()
     answer.add_argument(
         "--until", metavar="DATE", type=_parse_date, help="expiry date (default: one year from now)"
@@ -69,7 +75,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 def add_resource_flags(parser: argparse.ArgumentParser) -> None:
     """Add the options that select a site and its data, which `fedtrain site check` shares."""
-    parser.set_defaults(scratch=None, ledger=None)
+    parser.set_defaults(scratch=None, ledger=None, live_loss=None)
     parser.add_argument(
         "--data",
         metavar="CLAIM",
@@ -198,6 +204,7 @@ def read_choices(options: argparse.Namespace) -> "Choices":
         columns=options.column,
         labels=options.map_label,
         reset_mapping=options.reset_mapping,
+        live_loss=options.live_loss,
     )
 
 

@@ -11,14 +11,14 @@ from fedoperator.api.consent import ConsentSpec, Person
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.api.training import Data, Scratch
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.agent.consent import mapping, person, prompt
+from fedoperator.sites.agent.consent import mapping, person, prompt, specs
 from fedoperator.sites.consent_check import Consent
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choices:
-    """The flags of `fedtrain consent` that give something to the script. Those that are not set
-    leave the consent as it is. `columns` are ROLE=NAME, and `labels` WORD=LABEL."""
+    """The flags of `fedtrain consent` that add something to a request. Those that are not set leave
+    the consent as it is. `columns` are ROLE=NAME, and `labels` WORD=LABEL."""
 
     data: str | None = None
     base: str | None = None
@@ -30,6 +30,7 @@ class Choices:
     columns: Sequence[str] = ()
     labels: Sequence[str] = ()
     reset_mapping: bool = False
+    live_loss: bool | None = None
 
 
 def apply(
@@ -48,6 +49,8 @@ def apply(
         spec = spec.replace(give=spec.give.replace(columns=None, label_map=None))
     if choices.columns or choices.labels:
         spec = mapping.with_mapping(consent, spec, choices.columns, choices.labels)
+    if choices.live_loss is not None:
+        spec = specs.with_live_loss(consent, spec, choices.live_loss)
     if choices.data is None or on_cluster:
         return spec
     return prompt.with_data_folder(consent, spec, _resolve_directory("--data", choices.data))

@@ -30,6 +30,7 @@ from fedtrain.contract import DATA_ENV
 EXPIRY = "until"
 
 _COLUMN = "column-"
+_LIVE_LOSS = "live-loss"
 _RESOURCES = ("data", "base", "scratch", "identity", "ledger")
 
 
@@ -119,6 +120,7 @@ def read(
         ],
         labels=_split_lines(mapped.get("labels", "")),
         reset_mapping=is_remapped,
+        live_loss=bool(edited[_LIVE_LOSS]) if _LIVE_LOSS in edited else None,
     )
     return choices.apply(consent, spec.replace(give=give), chosen, on_cluster=on_cluster)
 
@@ -206,6 +208,15 @@ def _list_fields(consent: Consent, spec: ConsentSpec, on_cluster: bool) -> Itera
             hint=f"For a separate group of people; otherwise “{DEFAULT_LEDGER}” is used.",
             value=give.ledger or "",
             is_folded=not give.ledger,
+        )
+    if allow.budget is None and not allow.only_evaluates:
+        yield Field(
+            name=_LIVE_LOSS,
+            label="Let the coordinator watch the training loss during a round",
+            hint="It stays at your site if updates are sealed, or your list of metrics lacks it.",
+            value="on" if spec.live_loss else "",
+            kind="checkbox",
+            is_folded=not spec.live_loss,
         )
     if command is not None and _takes_answers(consent):
         yield from _list_recipe_fields(command, allow, give)

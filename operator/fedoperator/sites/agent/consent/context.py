@@ -43,6 +43,7 @@ class Coordinator:
             key_holders=None if task.roster is None else holders,
             exposure=exposure,
             can_set_person=True,
+            can_set_live_loss=True,
         )
 
 

@@ -87,13 +87,16 @@ def propose_spec(consent: Consent, last: Consent | None, until: datetime) -> Con
     assert allow is not None
     assert old is not None
     give = specs.carry_over(last.spec, allow).replace(folder=None)
-    if not (consent.status.context or RequestContext()).can_set_person:
+    context = consent.status.context or RequestContext()
+    if not context.can_set_person:
         give = give.replace(person=None, columns=None, label_map=None)
     if allow.base != old.base:
         give = give.replace(base=None, base_folder=None)
     if allow.roster is None:
         give = give.replace(identity=None)
     spec = spec.replace(give=give, leaves=spec.leaves or last.spec.leaves)
+    if spec.live_loss is None and last.spec.live_loss and context.can_set_live_loss:
+        spec = spec.replace(live_loss=True)
     if DATA_ENV in give.env:
         spec = specs.without_scripts_in(consent, spec, give.env[DATA_ENV])
     return spec
@@ -114,4 +117,5 @@ def _list_settings(spec: ConsentSpec) -> dict[str, object]:
     if DATA_ENV in values.get("env", {}) and "data" not in values:
         values["data"] = values["env"].pop(DATA_ENV)
     named = {words: values[name] for name, words in _SETTINGS.items() if values.get(name)}
-    return named | ({"your list of metrics": spec.leaves} if spec.leaves else {})
+    outputs = {"your list of metrics": spec.leaves, "sharing the live loss": spec.live_loss}
+    return named | {words: value for words, value in outputs.items() if value}

@@ -83,6 +83,9 @@ def compare_outputs(old: ConsentSpec, new: ConsentSpec) -> Iterator[Change]:
         yield Change(
             "Sends", f"The counts behind your scores {where} your site.", new.allows_counts
         )
+    if (is_shared := new.allows_live_loss) != old.allows_live_loss:
+        where = "may now leave" if is_shared else "now stays at"
+        yield Change("Sends", f"During a round, the training loss {where} your site.", is_shared)
     if old.leaves is not None and new.leaves is None and new.allow.budget is None:
         yield Change("Sends", "Your list of the metrics that may leave no longer applies.", True)
 

@@ -60,6 +60,7 @@ def list_rows(
         ("Tasks", ", ".join(TASKS[role] for role in allow.roles)),
         ("Resources", describe_limits(allow.most)),
         ("Sends", _describe_outputs(allow, spec)),
+        *(() if is_trial else [("", _describe_progress(allow, spec, context))]),
         *(() if is_trial else _describe_initial_model(allow)),
         *(() if is_trial else _describe_counts(allow, spec)),
         ("Coordinator", quote(context.coordinator) if context.coordinator else "not recorded"),
@@ -189,6 +190,18 @@ def _describe_outputs(allow: Permissions, spec: ConsentSpec) -> str:
     if allow.only_evaluates:
         return f"the number of samples; {metrics}"
     return f"updates of {tensors}; the numbers of samples and steps; {metrics}"
+
+
+def _describe_progress(allow: Permissions, spec: ConsentSpec, context: RequestContext) -> str:
+    start = "During a round, the coordinator sees"
+    if allow.budget is not None:
+        return f"{start} only that the task is running."
+    figures = f"{start} your steps, speed, GPU memory and times"
+    is_sealed = allow.roster is not None and context.is_roster_read and context.key_holders
+    if not spec.allows_live_loss or is_sealed or allow.only_evaluates:
+        return f"{figures}, but not the loss."
+    is_open = allow.roster is None or context.key_holders == []
+    return f"{figures}, and the training loss{'' if is_open else ' unless updates are sealed'}."
 
 
 def _describe_initial_model(allow: Permissions) -> Iterator[Row]:

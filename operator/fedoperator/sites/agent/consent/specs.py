@@ -51,6 +51,16 @@ def _may_report_counts(request: Permissions, context: RequestContext) -> bool:
     return has_counts and request.budget is None and bool(context.can_set_person)
 
 
+def with_live_loss(consent: Consent, spec: ConsentSpec, is_allowed: bool) -> ConsentSpec:
+    """`spec` with or without liveLoss. Raises UsageError if the site could not follow it."""
+    if is_allowed and not (consent.status.context or RequestContext()).can_set_live_loss:
+        raise UsageError(
+            "--live-loss needs an agent of 0.4.0 or later, and on a cluster its CRDs; upgrade the "
+            "site and wait for the next offer, or leave it off"
+        )
+    return spec.replace(live_loss=is_allowed or None)  # an older agent also rejects false
+
+
 def refuse_spec(consent: Consent) -> ConsentSpec:
     """A spec that refuses the whole training of the last request."""
     refuse = _last_request(consent).training

@@ -95,6 +95,7 @@ class Describer:
             sent=site_summary.describe_sent(consent),
             round=None if activity is None else activity.round,
             activity=activity,
+            progress=consent.status.activity,
             is_suspended=is_suspended,
             failures=len(failures),
             quotes=failures if self.is_live else (),
