@@ -3,10 +3,11 @@
     python -m benchmarks.progress
 
 Each model trains on one core under the real launcher, whose port is polled as the operator does.
-The cost is the time in `rnd.report`, which includes writing the record, plus all processor time
+The cost is the processor time of `rnd.report`, which includes writing the record, plus all
 that the launcher uses meanwhile.
 """
 
+import contextlib
 import json
 import os
 import subprocess
@@ -41,7 +42,7 @@ def read_launcher():
 width, seconds = int(sys.argv[1]), float(sys.argv[2])
 model = nn.Sequential(nn.Linear(width, width), nn.ReLU(), nn.Linear(width, 10))
 optimizer = torch.optim.AdamW(model.parameters())
-x, y, clock = torch.randn(32, width), torch.randint(10, (32,)), time.perf_counter
+x, y, clock = torch.randn(32, width), torch.randint(10, (32,)), time.thread_time
 for rnd in rounds(model):
     steps, stepping, reporting, launcher = 0, 0.0, 0.0, read_launcher()
     while stepping < seconds:
@@ -51,8 +52,10 @@ for rnd in rounds(model):
         loss.backward()
         optimizer.step()
         stepped, steps = clock(), steps + 1
+        before = clock()
         rnd.report(steps, 10**9, loss=loss, records=32)
-        reporting, stepping = reporting + clock() - stepped, stepping + stepped - began
+        reporting += clock() - before - (before - stepped)  # without the clock's own time
+        stepping += stepped - began
     print(json.dumps([steps, stepping, reporting, read_launcher() - launcher]))
     rnd.submit(samples=32)
 """
@@ -75,8 +78,10 @@ def launch(folder: Path, task: ParticipantTask, width: int) -> tuple[str, int]:
             try:
                 return process.communicate(timeout=POLL_INTERVAL)[0].decode(), step
             except subprocess.TimeoutExpired:
-                answer = urllib3.request("GET", f"http://127.0.0.1:{port}/progress")
-                step = answer.json().get("step", step)
+                # The port is closed while the launcher starts and ends.
+                with contextlib.suppress(urllib3.exceptions.MaxRetryError):
+                    answer = urllib3.request("GET", f"http://127.0.0.1:{port}/progress")
+                    step = answer.json().get("step", step)
         process.terminate()
     raise TimeoutError(f"the task to {task.role} has not ended")
 

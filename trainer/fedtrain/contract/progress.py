@@ -79,7 +79,8 @@ class ProgressRecord:
         )
 
     def to_document(self) -> dict[str, Any]:
-        return {name: v for name, v in dataclasses.asdict(self).items() if v is not None}
+        values = ((field.name, getattr(self, field.name)) for field in dataclasses.fields(self))
+        return {name: value for name, value in values if value is not None}
 
     def to_json(self) -> str:
         return json.dumps(self.to_document())

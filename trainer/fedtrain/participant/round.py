@@ -333,7 +333,7 @@ class Round:
 
             rnd.report(step + 1, len(loader), loss=loss, records=len(batch))
 
-        It takes about a microsecond, and only the call on rank 0 counts. With a privacy budget,
+        It takes microseconds, and only the call on rank 0 counts. With a privacy budget,
         the coordinator sees none of it, and with sealed updates, not the loss.
 
         Args:

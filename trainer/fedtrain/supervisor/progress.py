@@ -1,8 +1,8 @@
 """Notes how far the first rank is, beside its heartbeat, for `fedtrain.launch` to publish.
 
-    <folder of FEDTRAIN_OUTCOME>/progress   the task, its `ProgressRecord`, and when that was taken
-
-A step only changes attributes. The file is written at most once a second, and at each new stage.
+In the folder of FEDTRAIN_OUTCOME, `task` has the current task, and `progress` its `ProgressRecord`
+and when that was taken. A step only changes attributes. The record is written at each new stage and
+at most once a second, in place, because replacing a file can take milliseconds.
 """
 
 import contextlib
@@ -19,6 +19,7 @@ from typing import Any
 from fedtrain.common import atomic
 from fedtrain.contract import (
     OUTCOME_ENV,
+    PROGRESS_LIMIT,
     ParticipantTask,
     ProgressRecord,
     Role,
@@ -32,12 +33,12 @@ from fedtrain.supervisor.heartbeat import read_beats
 
 WRITE_INTERVAL = 1.0
 LOSS_STEPS = 10
-"""The number of last steps whose mean loss is shown."""
+"""The number of last steps whose mean loss is shown. At most a hundred steps a second count."""
 
 SPEED_SECONDS = 300.0
 """Speed and time left follow the steps of this many last seconds."""
 
-_FILE = "progress"
+_TASK_FILE, _RECORD_FILE = "task", "progress"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +61,7 @@ class _StageMeter:
         self.is_reported = False
         """Whether the script reports its steps, so that calls of `rnd.step` no longer count."""
         self.losses: deque[Any] = deque(maxlen=LOSS_STEPS)
+        self.loss_at = 0.0
         self.unit = "Steps" if stage is Stage.TRAINING else "Records"
         self.amount = 0.0
         self.marks: deque[_Mark] = deque()
@@ -96,8 +98,11 @@ class Tracker:
 
     def begin(self, task: ParticipantTask, rank: int) -> None:
         prefix = os.environ.get(OUTCOME_ENV)
-        self._path = Path(prefix).with_name(_FILE) if prefix and rank == 0 else None
+        self._path = Path(prefix).with_name(_RECORD_FILE) if prefix and rank == 0 else None
         self._task, self._lap = task, (0, 1)
+        if self._path is not None:
+            with self._giving_up():
+                atomic.replace_file(self._path.with_name(_TASK_FILE), encode_task(task))
         self.enter(Stage.LOADING)
 
     def set_lap(self, done: int, laps: int) -> None:
@@ -127,7 +132,7 @@ class Tracker:
     def count_step(self, step: int) -> None:
         """Note a call of `rnd.step`."""
         if not self._meter.is_reported:
-            self._advance(step)
+            self._advance(step, time.monotonic())
 
     def report(
         self,
@@ -140,23 +145,25 @@ class Tracker:
         seconds_left: float | None = None,
     ) -> None:
         """See `Round.report`. seconds_left: for a stage that a clock ends, in place of `total`."""
-        meter = self._meter
+        meter, now = self._meter, time.monotonic()
         if not meter.is_reported:
             meter.is_reported = True
             meter.marks.clear()
         meter.total, meter.seconds_left = total, seconds_left
-        if loss is not None:  # reading a tensor now would make every step wait for the GPU
+        if loss is not None and now - meter.loss_at >= WRITE_INTERVAL / 100:
+            # Reading a tensor now would make every step wait for the GPU.
+            meter.loss_at = now
             meter.losses.append(loss.detach() if hasattr(loss, "detach") else loss)
         if tokens is not None:
             meter.unit, meter.amount = "Tokens", meter.amount + tokens
         elif records is not None:
             meter.unit, meter.amount = "Records", meter.amount + records
-        self._advance(step)
+        self._advance(step, now)
 
-    def _advance(self, step: int) -> None:
-        meter, now = self._meter, time.monotonic()
+    def _advance(self, step: int, now: float) -> None:
+        meter = self._meter
         meter.step = step
-        if not meter.marks or now - self._written_at >= WRITE_INTERVAL:
+        if now - self._written_at >= WRITE_INTERVAL or not meter.marks:
             meter.mark(now)
             self._write(now)
 
@@ -164,10 +171,16 @@ class Tracker:
         self._written_at = now
         if self._task is None or self._path is None:
             return
+        with self._giving_up():
+            note = json.dumps({"record": self._build_record(self._task).to_document(), "at": now})
+            with open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", 0) as file:
+                file.write(note.encode().ljust(PROGRESS_LIMIT))
+
+    @contextlib.contextmanager
+    def _giving_up(self) -> Iterator[None]:
+        """Note nothing more of this task if the block fails, because training matters more."""
         try:
-            record = self._build_record(self._task).to_document()
-            note = {"task": encode_task(self._task), "record": record, "at": now}
-            atomic.replace_file(self._path, json.dumps(note))
+            yield
         except (OSError, RuntimeError, TypeError, ValueError) as error:
             # Only the kind of the error is logged, because its text may quote a loss.
             log(f"no more progress is shown for this task, because of a {type(error).__name__}")
@@ -214,14 +227,22 @@ def read_progress(prefix: Path, first: ParticipantTask) -> tuple[ParticipantTask
     """The task that the command is doing and its whole record, as of now. It began with `first`."""
     beats, now = read_beats(prefix).values(), time.monotonic()
     try:
-        note = json.loads(prefix.with_name(_FILE).read_bytes())
-        task, at = decode_task(note["task"]), float(note["at"])
-        record = ProgressRecord.from_document(note["record"])
+        note = json.loads(_read_steadily(prefix.with_name(_RECORD_FILE)))
+        record, at = ProgressRecord.from_document(note["record"]), float(note["at"])
+        task = decode_task(prefix.with_name(_TASK_FILE).read_text())
         if not isinstance(task, ParticipantTask):
             raise ValueError("the task is not a participant's")
     except (OSError, ValueError, KeyError, TypeError):
         # The script has not reached `rounds`, or it has a fedtrain that notes no progress.
         stage = Stage.RUNNING if beats else Stage.LOADING
         return first, ProgressRecord(uid=first.uid, task=task_id(first), stage=stage)
+    if record.task != task_id(task):  # the next task has just begun
+        return task, ProgressRecord(uid=task.uid, task=task_id(task), stage=Stage.LOADING)
     idle = now - max([at, *(beat.at for beat in beats)])
     return task, replace(record.after(now - at), seconds_idle=max(0.0, idle))
+
+
+def _read_steadily(path: Path) -> bytes:
+    """Read a file again if it was being written meanwhile."""
+    first, second = path.read_bytes(), path.read_bytes()
+    return first if first == second else path.read_bytes()
