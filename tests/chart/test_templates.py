@@ -168,8 +168,9 @@ def is_of(part: str, document: Document) -> bool:
 def test_selectors_match_the_pods_of_their_part_and_no_others(documents):
     kinds = ("Deployment", "Service", "PodDisruptionBudget", "NetworkPolicy", "PodMonitor")
     for document in documents:
-        if document["kind"] not in kinds or document["metadata"]["name"] == "fedtrain-site-pods":
-            continue  # this policy selects pods that the agent makes, not the chart
+        of_tasks = ("fedtrain-site-pods", "fedtrain-site-resident-pods")
+        if document["kind"] not in kinds or document["metadata"]["name"] in of_tasks:
+            continue  # these select pods that the agent makes, not the chart
         spec = document["spec"]
         selector = spec.get("selector", spec.get("podSelector"))
         wanted = selector.get("matchLabels", selector).items()

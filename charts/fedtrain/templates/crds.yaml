@@ -1960,9 +1960,9 @@ spec:
                 pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
                 title: duration
                 type: string
-                description: 'Without Kubernetes: how long the script of a training with resident
-                  pods may keep running after a task, as set by `fedtrain site run --resident`. If
-                  unset, it ends with each task.'
+                description: How long the script of a training with resident pods may keep running
+                  after a task, as set by `fedtrain site run --resident` or site.resident in the chart.
+                  If unset, it is not kept.
               activity:
                 description: How far the site's tasks are. It is for the owner, so it also has what
                   may not leave the site, such as steps and loss under a privacy budget. On a cluster,

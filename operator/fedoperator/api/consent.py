@@ -572,8 +572,8 @@ class ConsentStatus(StatusModel):
     """What each privacy ledger of the site had spent when the training last asked for work."""
 
     resident: Duration | None = None
-    """Without Kubernetes: how long the script of a training with resident pods may keep running
-    after a task, as set by `fedtrain site run --resident`. If unset, it ends with each task."""
+    """How long the script of a training with resident pods may keep running after a task, as set by
+    `fedtrain site run --resident` or site.resident in the chart. If unset, it is not kept."""
 
     activity: SiteActivity | None = None
 
