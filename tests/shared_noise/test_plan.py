@@ -99,3 +99,16 @@ def test_bad_input_is_refused(plan, arguments, options, message):
     code, text = plan(*arguments, **options)
     assert code == 1
     assert message in text
+
+
+def test_a_site_is_said_to_start_new_processes_unless_its_owner_keeps_them(plan):
+    assert "site.resident" not in plan()[1]
+    participants = [{"name": NAMES[0], "site": "north"}, *SHARED["participants"][1:]]
+    code, text = plan(
+        participants=participants,
+        trainer={"image": f"ours@sha256:{'a' * 64}", "command": ["python", "train.py"]},
+        quorum={**SHARED["quorum"], "deadline": "1h"},
+        exchange={"claimName": "fedtrain-sites"},
+    )
+    assert code == 0, text
+    assert "a site starts new processes for each step, unless its owner keeps them" in text
