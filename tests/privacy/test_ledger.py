@@ -1,4 +1,5 @@
 import json
+import os
 from dataclasses import replace
 
 import pytest
@@ -133,3 +134,14 @@ def test_only_lines_of_this_version_have_secure_noise(tmp_path):
     ledger.record(tmp_path, old)  # the same attempt once more, after an upgrade
     assert ledger.read(tmp_path).predictable_lines == (old,)
     assert "predictable" not in ledger.record(tmp_path / "new", LINE).summary()
+
+
+def test_a_ledger_is_read_again_although_its_size_and_time_are_unchanged(tmp_path):
+    ledger.set_limit(tmp_path, 5, 1e-5)
+    assert ledger.read(tmp_path) is ledger.read(tmp_path)
+    path = tmp_path / ledger.FOLDER / ledger.LIMIT_FILE
+    before = path.stat()
+    ledger.set_limit(tmp_path, 4, 1e-5)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert path.stat().st_size == before.st_size
+    assert ledger.read(tmp_path).own_limit.epsilon == 4

@@ -21,6 +21,7 @@ module needs no packages, because the command line and the agent of a site impor
 """
 
 import dataclasses
+import functools
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -220,4 +221,15 @@ def _parse_stored(folder: Path, files: Mapping[str, bytes]) -> Ledger:
 
 
 def _read_folder(folder: Path) -> Ledger:
-    return parse(folder, read_files(folder))
+    """A site's agent reads its ledgers many times for each task, so the files are parsed again only
+    if their bytes have changed."""
+    files, cell = read_files(folder), _find_last_parsed(folder)
+    if (last := cell[0]) is None or last[0] != files:
+        cell[0] = last = files, parse(folder, files)
+    return last[1]
+
+
+@functools.lru_cache(maxsize=16)
+def _find_last_parsed(_folder: Path) -> list[tuple[Mapping[str, bytes], Ledger] | None]:
+    """A cell for a folder's files and their ledger, so that only the latest version is kept."""
+    return [None]

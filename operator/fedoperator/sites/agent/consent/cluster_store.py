@@ -64,7 +64,8 @@ class ClusterConsentStore:
             violations = find_violations(consent, offer, now) or _check_image(offer.trainer.image)
             unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
             new = consent.with_request(offer, now, [*violations, *unmet])
-            new = new.with_status(ledgers=privacy_ledgers.describe(self.folder))
+            if is_newest:  # otherwise the status is not written
+                new = new.with_status(ledgers=privacy_ledgers.describe(self.folder))
             new = new.with_status(waiting=self.explain_wait(name), resident=self.chart.resident)
             context = self.coordinator.describe(offer, consent)
             new = with_context(new, context.replace(network=self.network and self.network.read()))

@@ -41,6 +41,10 @@ _READ_AT_START = (
 
 _CONSENT_CHANGED = "the consent has changed or ended"
 
+_CHECK_INTERVAL = 1.0
+"""Seconds between checks of an idle script's consent. A short round wakes the loop far more often,
+and the loop checks each task anyway."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task:
@@ -90,6 +94,7 @@ class Script:
     offer_ids: set[str] = field(default_factory=set)
     started_at: float = field(default_factory=time.monotonic)
     idle_since: float = 0.0
+    checked_at: float = 0.0
     kill_at: float | None = None
 
     @property
@@ -213,8 +218,11 @@ class ResidentRunner(Runner):
         found = self._host.statuses()
         for script in self._scripts.values():
             is_stopping = found[script.name].deleting if script.name in found else True
-            if not (script.is_busy or is_stopping or _has_consent(script, consents, now)):
-                self._end(script, _CONSENT_CHANGED, at_once=True)
+            is_due = self._queued or time.monotonic() - script.checked_at >= _CHECK_INTERVAL
+            if is_due and not (script.is_busy or is_stopping):
+                script.checked_at = time.monotonic()
+                if not _has_consent(script, consents, now):
+                    self._end(script, _CONSENT_CHANGED, at_once=True)
         before = len(self._queued)
         for task in list(self._queued.values()):
             self._dispatch(task)
