@@ -73,8 +73,9 @@ def list_sent(proxy: HttpProxy) -> list[dict[str, Any]]:
 
 def answer(agent: Agent, proxy: HttpProxy, **spec: Any) -> dict[str, Any]:
     """Change the consent, and return a record that the agent has sent since it read that."""
-    consents, before = FileConsentStore(agent.out / "consents"), len(list_sent(proxy))
+    consents = FileConsentStore(agent.out / "consents")
     consents.save(NAME, consents.read(NAME).spec.replace(**spec))
+    before = len(list_sent(proxy))
     until(lambda: len(list_sent(proxy)) > before + 3)
     return list_sent(proxy)[-1]
 
