@@ -111,6 +111,17 @@ async def test_with_a_budget_there_is_no_port_no_policy_and_no_poll(harness, pod
     policies = await harness.api.request("GET", harness.path("networkpolicies"))
     assert [one["metadata"]["name"] for one in policies["items"]] == ["digits.pods"]
     assert PROGRESS_ENV not in json.dumps(await harness.jobs())
+    assert b"fedtrain_training_epsilon_budget{" in harness.telemetry.render()
+
+
+async def test_a_bug_in_progress_stops_neither_the_training_nor_the_polls(
+    harness, pod, monkeypatch, caplog
+):
+    monkeypatch.setattr(progress_polls.activity, "build", lambda *_: 1 / 0)
+    monkeypatch.setattr(progress_polls, "_group_by_source", lambda *_: 1 / 0)
+    await start_round(harness, a_training(["north"]))
+    assert await harness.progress.poll() == 0
+    assert "ZeroDivisionError" in caplog.text
 
 
 async def test_the_progress_of_sites_comes_from_the_gateway(harness, pod):

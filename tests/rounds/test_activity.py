@@ -94,6 +94,44 @@ def test_without_news_nothing_is_written():
 def test_a_status_has_the_first_tasks_only_and_that_is_no_news():
     cluster = running(participants=MAX_TASKS + 5)
     status = cluster.training.status
-    stored = activity.merge(status, status, build(cluster))
+    stored = activity.merge(status, status.replace(reason="Changed"), build(cluster))
     assert len(stored.activity.tasks) == MAX_TASKS
     assert not activity.is_due(stored.activity, build(cluster), timedelta())
+
+
+def test_a_wait_for_consent_or_capacity_is_not_expected_again():
+    cluster = a_cluster(participants=2, rounds=5).in_round(1)
+    for task in cluster.active_tasks():
+        cluster.mark_ready(task)
+        cluster.settle().advance_time(seconds=7200 if task == cluster.active_tasks()[0] else 100)
+    assert build(cluster, north=1, south=300).left == "32m"
+    cluster.in_round(2).advance_time(hours=1)
+    for task in cluster.active_tasks():
+        cluster.mark_ready(task)
+    found = build(cluster.settle())
+    assert (found.round_seconds, count_seconds(cluster, found.ends_at)) == (100, 400)
+
+
+def test_participants_that_take_turns_are_expected_to_do_so_again():
+    cluster = a_cluster(participants=3, rounds=5).in_round(1)
+    for task in cluster.active_tasks():
+        cluster.mark_ready(task)
+        cluster.settle().advance_time(seconds=200)
+    assert build(cluster.in_round(2)).round_seconds == 600
+
+
+def test_one_very_long_round_hardly_changes_the_average():
+    cluster = running(4)
+    known = build(cluster).replace(round_seconds=60)
+    cluster.advance_time(hours=12)
+    cluster.in_round(5)
+    cluster.training = cluster.training.replace(
+        status=cluster.training.status.replace(activity=known)
+    )
+    assert build(cluster).round_seconds == 84
+
+
+def test_a_status_that_an_older_crd_has_pruned_is_not_written_again():
+    cluster = running()
+    status = cluster.training.status
+    assert activity.merge(status, status, build(cluster, north=5)) == status

@@ -6823,7 +6823,7 @@ spec:
                   roundSeconds:
                     type: number
                     description: Moving average of the time between the starts of two rounds, without
-                      round 0.
+                      long waits for pods.
                   roundEndsAt:
                     format: date-time
                     type: string

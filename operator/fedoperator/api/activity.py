@@ -79,7 +79,7 @@ class Activity(StatusModel):
     """Number of the round that `roundEndsAt` is about."""
 
     round_seconds: float | None = None
-    """Moving average of the time between the starts of two rounds, without round 0."""
+    """Moving average of the time between the starts of two rounds, without long waits for pods."""
 
     round_ends_at: datetime | None = None
     """When the round is expected to end. It follows the participants' progress if all report any,

@@ -5,11 +5,12 @@ with an older image, only has no progress. Trainings with a privacy budget are n
 """
 
 import asyncio
+import contextlib
 import json
 import logging
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
@@ -40,9 +41,6 @@ SHORTEST_TASK = timedelta(seconds=5)
 
 LOOKUP_INTERVAL = 60.0
 """Seconds after which a pod that does not answer is looked up again, as it may have moved."""
-
-KEPT_SECONDS = 90.0
-"""How long the last record of a task that no longer answers is shown."""
 
 GATEWAY_SELECTOR = "app.kubernetes.io/component=gateway"
 GATEWAY_MODULE = "fedoperator.sites.gateway"
@@ -100,8 +98,10 @@ class ProgressPolls:
         watched = self._watched.get((training.namespace, training.name))
         known = watched.records if watched and watched.training.uid == training.uid else {}
         ages = ((name, record, time.monotonic() - at) for name, (record, at) in known.items())
-        records = {name: record.after(age) for name, record, age in ages if age < KEPT_SECONDS}
-        return activity.build(training, rounds, records, now)
+        records = {name: one.after(age) for name, one, age in ages if age < activity.KEPT_SECONDS}
+        with _logging_bugs(training):
+            return activity.build(training, rounds, records, now)
+        return None
 
     def watch(
         self,
@@ -137,9 +137,14 @@ class ProgressPolls:
             auto_decompress=False,
         ) as session:
             trainings = list(self._watched.items())
-            return sum(await asyncio.gather(*(self._refresh(session, *one) for one in trainings)))
+            await asyncio.gather(*(self._try_refresh(session, *one) for one in trainings))
+        return sum(len(watched.sources) for _, watched in trainings)
 
-    async def _refresh(self, session: aiohttp.ClientSession, key: Key, watched: _Watched) -> int:
+    async def _try_refresh(self, session: aiohttp.ClientSession, key: Key, one: _Watched) -> None:
+        with _logging_bugs(one.training):
+            await self._refresh(session, key, one)
+
+    async def _refresh(self, session: aiohttp.ClientSession, key: Key, watched: _Watched) -> None:
         tasks = _group_by_source(watched, self._clock())
         watched.sources = {name: watched.sources.get(name, _Source()) for name in tasks}
         wanted = set().union(*tasks.values())
@@ -151,7 +156,6 @@ class ProgressPolls:
             self._metrics.set_activity(key, new)
             if new is not None and activity.is_due(watched.training.status.activity, new):
                 self._wake(key)
-        return len(tasks)
 
     async def _look_up(self, watched: _Watched) -> None:
         """Find the addresses of new sources, and of those that have stopped answering."""
@@ -199,6 +203,16 @@ class ProgressPolls:
         for record in records:
             if record.uid == watched.training.uid and record.task in tasks:
                 watched.records[record.task] = record, time.monotonic()
+
+
+@contextlib.contextmanager
+def _logging_bugs(training: Training) -> Iterator[None]:
+    """Log the block's error, because progress must stop neither a training nor the operator."""
+    try:
+        yield
+    except Exception:
+        extra = {"namespace": training.namespace, "training": training.name}
+        log.exception("failed to follow the progress", extra=extra)
 
 
 def _group_by_source(watched: _Watched, now: datetime) -> dict[str, set[str]]:

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from fedoperator.api.activity import Activity
 from fedoperator.api.base import Condition, truncate_time
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.round import FederatedRound, parse_round_number, round_name
@@ -122,9 +121,11 @@ class Reconciler:
         acted = await self._committer.commit(stored, training, rounds, plan, cache)
         groups_rejected = await self._pod_groups.ensure(training, jobs)
         self._hubs.send_tasks(key, plan)
-        workloads = resident_pods.merge_reports(observed)
-        self._progress.watch(training.replace(status=status), latest, workloads)
-        self._export_metrics(key, training, plan, cache, shown)
+        written = training.replace(status=status)
+        self._progress.watch(written, latest, resident_pods.merge_reports(observed))
+        self._metrics.set_training(
+            key, TrainingSnapshot.from_training(written, cache.rounds, shown)
+        )
 
         retry_at = now if acted else cache.create_backoff.next_retry_at()
         regroup_at = now + STARTUP_GRACE if groups_rejected else None
@@ -268,13 +269,6 @@ class Reconciler:
             message = f"the operator has a bug ({type(error).__name__}); see its log for details"
             await self._set_blocked(stored, "InternalError", message)
             raise
-
-    def _export_metrics(
-        self, key: Key, training: Training, plan: Plan, cache: TrainingCache, shown: Activity | None
-    ) -> None:
-        total = training.spec.rounds
-        snapshot = TrainingSnapshot(status=plan.status, rounds=total, records=cache.rounds)
-        self._metrics.set_training(key, replace(snapshot, activity=shown))
 
     async def _set_blocked(self, stored: Object, reason: str, message: str) -> None:
         """Mark the training as Blocked for a problem outside `decide`."""

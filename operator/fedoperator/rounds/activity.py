@@ -5,21 +5,19 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from fedoperator.api.activity import MAX_TASKS, STARTING, Activity, TaskActivity
-from fedoperator.api.base import parse_duration, truncate_time
+from fedoperator.api.base import truncate_time
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
-from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.api.training import Training
+from fedoperator.rounds import expected_end
 from fedoperator.rounds.observed import SITE_AWAY, UPLOADING, AttemptKey
-from fedtrain.contract import ProgressRecord, Role, Stage, format_task_id
+from fedtrain.contract import ProgressRecord, Stage, format_task_id
 
 STATUS_INTERVAL = timedelta(seconds=30)
 """Shortest time from any write of a status on a cluster to a write for progress alone."""
 
-_NEWEST_WEIGHT = 0.2
-"""Share of the last round in the average duration of a round."""
-
-_AFTER_TRAINING = ("Gathering", "Opening", "Aggregating")
-_LONGEST = 10**9  # seconds; a later end would be no date
+KEPT_SECONDS = 90.0
+"""How long the last record of a task is shown if no further one arrives."""
 
 Records = Mapping[str, ProgressRecord]
 """The records of one training by task id, with their times as of now."""
@@ -58,14 +56,12 @@ def build(
     tasks = [describe_task(k, t, records.get(format_key(k)), now) for k, t in _list_live(rounds)]
     tasks.sort(key=_rank_slowest)
     current = rounds[-1]
-    seconds = _average_rounds(status.activity, rounds)
+    seconds = expected_end.average_rounds(status.activity, rounds)
     round_end = end = None
-    if status.phase != "Blocked" and (began := current.status.started_at) is not None:
-        round_end = _expect_round_end(training.spec, rounds, tasks, seconds, now)
-        if round_end is not None:
-            each = _choose_pace(current, seconds, (round_end - began).total_seconds())
-            later = max(0, training.spec.rounds - current.spec.round) * each
-            end = round_end + timedelta(seconds=min(later, _LONGEST))
+    if status.phase != "Blocked":
+        round_end = expected_end.expect_round_end(training.spec, rounds, tasks, seconds, now)
+    if round_end is not None:
+        end = expected_end.expect_last_end(training.spec, current, seconds, round_end)
     return Activity.model_construct(
         updated_at=now,
         summary=summarize(tasks[0]) if tasks else "",
@@ -94,8 +90,8 @@ def merge(
 
 def is_due(old: Activity | None, new: Activity, interval: timedelta = STATUS_INTERVAL) -> bool:
     """Whether the activity is worth a write of its own."""
-    if old is None:
-        return bool(new.tasks)
+    if old is None:  # an older CRD drops it from every write
+        return False
     has_news = new.replace(updated_at=old.updated_at, tasks=new.tasks[:MAX_TASKS]) != old
     return has_news and abs(new.updated_at - old.updated_at) >= interval
 
@@ -171,58 +167,3 @@ def summarize(task: TaskActivity) -> str:
     if task.step is None:
         return task.stage
     return f"{task.stage} {task.step}" + ("" if task.total is None else f"/{task.total}")
-
-
-def _average_rounds(old: Activity | None, rounds: Sequence[FederatedRound]) -> float | None:
-    """Round 1 includes pulling images and waiting for consents, so round 2 replaces it."""
-    current, known = rounds[-1], None if old is None else old.round_seconds
-    previous = next((r for r in rounds if r.spec.round == current.spec.round - 1 > 0), None)
-    is_counted = known is not None and old is not None and old.round == current.spec.round
-    if is_counted or previous is None:
-        return known
-    began, ended = previous.status.started_at, current.status.started_at
-    if began is None or ended is None:
-        return known
-    took = (ended - began).total_seconds() - previous.status.durations.get("Suspended", 0.0)
-    if known is not None and previous.spec.round > 2:
-        took = known + _NEWEST_WEIGHT * (took - known)
-    return round(max(0.0, took), 3)
-
-
-def _choose_pace(current: FederatedRound, average: float | None, expected: float) -> float:
-    """The seconds of each later round, if the `current` one is `expected` to take so many."""
-    expected -= current.status.durations.get("Suspended", 0.0)
-    return max(0.0, expected) if average is None or current.spec.round <= 2 else average
-
-
-def _expect_round_end(
-    spec: TrainingSpec,
-    rounds: Sequence[FederatedRound],
-    tasks: Sequence[TaskActivity],
-    average: float | None,
-    now: datetime,
-) -> datetime | None:
-    current, number = rounds[-1].status, rounds[-1].spec.round
-    if not number or current.is_over or current.started_at is None:
-        return None
-    own = [task for task in tasks if task.role == Role.TRAIN and task.round == number]
-    ends = [end for task in own if (end := _expect_task_end(spec, task, now)) is not None]
-    if ends and len(ends) == sum(task.is_open for task in current.participants):
-        before = rounds[-2].status.durations if len(rounds) > 1 else {}
-        return max(ends) + timedelta(seconds=sum(before.get(p, 0.0) for p in _AFTER_TRAINING))
-    if average is None:
-        return None
-    end = current.started_at + timedelta(seconds=average + current.durations.get("Suspended", 0.0))
-    # A round that is a little late hardly delays the training. After that, nothing is known.
-    is_overdue = (now - end).total_seconds() > max(average, STATUS_INTERVAL.total_seconds())
-    return None if is_overdue else max([end, now, *ends])
-
-
-def _expect_task_end(spec: TrainingSpec, task: TaskActivity, now: datetime) -> datetime | None:
-    if task.stage == Stage.UPLOADING:
-        return now
-    if task.stage != Stage.TRAINING or task.ends_at is None:
-        return None
-    if spec.quorum.deadline is None or task.started_at is None:
-        return task.ends_at
-    return max(now, min(task.ends_at, task.started_at + parse_duration(spec.quorum.deadline)))

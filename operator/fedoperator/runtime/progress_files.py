@@ -13,9 +13,6 @@ from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import PROGRESS_LIMIT, ProgressRecord, progress_file
 
-KEPT_SECONDS = 90.0
-"""How long a record that is no longer refreshed is shown."""
-
 
 def read_all(
     run_dir: RunDir,
@@ -39,4 +36,4 @@ def _read(path: Path) -> ProgressRecord | None:
             record = ProgressRecord.from_json(file.read(PROGRESS_LIMIT + 1))
     except (OSError, ValueError):  # none has been written yet, or the script has spoiled it
         return None
-    return record.after(age) if age < KEPT_SECONDS else None
+    return record.after(age) if age < activity.KEPT_SECONDS else None
