@@ -84,6 +84,7 @@ def test_with_a_budget_tables_that_differ_in_one_person_give_the_same_record(
     exchange, tmp_path, role
 ):
     task = replace(exchange.train(budget={"epsilon": 3.0, "delta": 1e-5, "rounds": 3}), role=role)
+    task = replace(task, round=60, shared_noise={"rate": 0.1})
 
     def start(table, target):
         home = tmp_path / f"{len(table)}-{target}"
@@ -104,6 +105,7 @@ def test_with_a_budget_tables_that_differ_in_one_person_give_the_same_record(
 
     until(lambda: all("step" in read_own(home) for home in homes))
     assert [(read_own(home)["step"], read_own(home)["loss"]) for home in homes] == [(2, 3), (3, 7)]
+    assert read_own(homes[0])["task"] == contract.task_id(task)
     shared = [(home / progress_file(role)).read_text() for home in homes]
     bare = ProgressRecord(uid=task.uid, task=contract.task_id(task)).to_json()
     assert shared + [ask(port).to_json() for port in ports] == [bare] * 4

@@ -6,10 +6,12 @@ has the whole record for the owner.
 
 import contextlib
 import functools
+import itertools
 import os
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from fedtrain.common import atomic
@@ -18,15 +20,19 @@ from fedtrain.contract import (
     PROGRESS_ENV,
     ParticipantTask,
     ProgressRecord,
+    is_local_only,
     parse_task_id,
     progress_file,
     restrict_progress,
+    task_id,
 )
 from fedtrain.log import log
 from fedtrain.supervisor.progress import WRITE_INTERVAL, read_progress
 
 REQUEST_SECONDS = 1.0
 """How long a caller may take to send its request."""
+
+REFRESH_TURNS = 30
 
 Read = Callable[[], ProgressRecord]
 
@@ -50,7 +56,7 @@ def publish_progress(prefix: Path | None, first: ParticipantTask) -> Iterator[No
         else:
             outlets.enter_context(_keep_writing(Path(target), shared, for_owner=False))
         if os.environ.get(LEDGER_ENV) and not target.isdigit():
-            whole = lambda: read_progress(prefix, first)[1]  # noqa: E731
+            whole = functools.partial(_read_whole, prefix, first)
             outlets.enter_context(_keep_writing(Path(target), whole, for_owner=True))
         yield
 
@@ -64,15 +70,21 @@ def read_shared(prefix: Path, first: ParticipantTask) -> ProgressRecord:
     return restrict_progress(record, task)
 
 
+def _read_whole(prefix: Path, first: ParticipantTask) -> ProgressRecord:
+    record = read_progress(prefix, first)[1]
+    # The script may have got such a task with fewer rounds, and so under another id.
+    return replace(record, task=task_id(first)) if is_local_only(first) else record
+
+
 @contextlib.contextmanager
 def _keep_writing(folder: Path, read: Read, *, for_owner: bool) -> Iterator[None]:
-    """Write the record whenever it has changed. Readers take its age from the file."""
+    """Write the record if it has changed or is getting old; readers take the file's age."""
     stopped = threading.Event()
 
     def write_changes() -> None:
         last = None
-        while True:
-            if (record := read()) != last:
+        for turn in itertools.count():
+            if (record := read()) != last or turn % REFRESH_TURNS == 0:
                 path = folder / progress_file(parse_task_id(record.task)[0], for_owner=for_owner)
                 with contextlib.suppress(OSError):  # a full disk fails the task with its own error
                     atomic.replace_file(path, record.to_json())
