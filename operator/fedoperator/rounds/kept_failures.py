@@ -1,8 +1,7 @@
 """Keeps each participant's last failed Job for as long as the training exists, for its log.
 
 The choice depends only on the list of Jobs. A Job is given up only if the list has a later failure,
-so neither a crash nor a stale list can lose the last one. A site keeps its own Job for as long as
-the coordinator has the one that offered it, which `resident_pods.stays_at_site` may cut short.
+so neither a crash nor a stale list can lose the last one. A site applies `has_log` to its own.
 """
 
 from collections.abc import Iterable
@@ -17,9 +16,15 @@ def select(spec: TrainingSpec, jobs: Iterable[WorkloadStatus]) -> set[AttemptKey
     return set({job.key.resident: job.key for job in failed}.values())
 
 
+def has_log(job: WorkloadStatus) -> bool:
+    """Whether it has failed, other than by an eviction or a lost node, which leave no log."""
+    return (
+        job.state is WorkloadState.FAILED and job.failure is not Failure.FREE and not job.deleting
+    )
+
+
 def _is_worth_keeping(spec: TrainingSpec, job: WorkloadStatus) -> bool:
-    # An eviction or a lost node leaves no log, and is not the participant's fault.
-    if job.state is not WorkloadState.FAILED or job.failure is Failure.FREE or job.deleting:
+    if not has_log(job):
         return False
     # Even a finished pod keeps its claims from being deleted.
     return not job.key.participant or spec.party(job.key.participant) is not None

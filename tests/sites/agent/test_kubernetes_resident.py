@@ -19,6 +19,7 @@ from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.labels import RESIDENT_LABEL
+from fedoperator.sites.agent import actions
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.ledger.location import Location
 from fedtrain import contract
@@ -235,8 +236,47 @@ async def test_a_failed_pod_keeps_its_log_and_the_next_attempt_gets_a_new_one(si
     again = site.offer(2, attempt=2)
     await until(lambda: agent.job(again.workload_name))
     assert not await has_ended(agent)
-    agent.coordinator.withdraw(second)
-    await until(lambda: has_ended(agent))
+    for offer in (second, again):  # the training ends
+        agent.coordinator.withdraw(offer)
+    await until(lambda: is_gone(agent, again))
+    await agent.told(site.offer(3, args=["--again"]), "ConsentMissing")
+    assert not await has_ended(agent)
+
+
+async def is_gone(agent, offer) -> bool:
+    job = await agent.job(offer.workload_name)
+    return job is None or "deletionTimestamp" in job["metadata"]
+
+
+async def test_a_task_that_waits_for_the_pod_starts_with_the_owners_newest_answer(site):
+    agent, second = site.agent, site.offer(2)
+    await site.pod.begin(second)
+    waiting = site.offer(2, role=contract.Role.EVALUATE)
+    await agent.told(waiting, "Queued")
+    spec = site.owned.read(NAME).spec
+    site.owned.save(NAME, spec.replace(give=spec.give.replace(env={"TABLE": "new"})))
+    await asyncio.sleep(2 * actions.POLL_INTERVAL)  # the agent reads the answer
+    site.pod.charge(second)
+    site.pod.publish(second)
+    job = await until(lambda: agent.job(waiting.workload_name))
+    assert {"name": "TABLE", "value": "new"} in job["spec"]["template"]["spec"]["containers"][0][
+        "env"
+    ]
+
+
+async def test_a_result_that_cannot_be_recorded_waits_for_the_disk(site):
+    agent, second = site.agent, site.offer(2)
+    await site.pod.begin(second)
+    (obstacle := agent.claim / "children" / second.id).touch()
+    site.pod.charge(second)
+    site.pod.publish(second)
+
+    async def has_complained() -> bool:
+        return "cannot record" in (agent.folder / "agent.log").read_text()
+
+    await until(has_complained)
+    obstacle.unlink()
+    await agent.told(second, "Succeeded")
 
 
 async def test_an_answer_is_not_saved_if_the_request_has_changed_since_it_was_read(agent):

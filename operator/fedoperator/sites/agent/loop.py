@@ -71,10 +71,11 @@ def poll(agent: Agent) -> bool:
 
 def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
     started, newest, changed = agent.runner.statuses(), _newest_offer_ids(tasks.values()), False
+    kept = retention.select_last_failures(started)
     for name in sorted(tasks.keys() | started.keys()):
         task, workload = tasks.get(name), started.get(name)
         is_unsettled = workload and workload.finished and not agent.copies.is_settled(name)
-        if is_unsettled or agent.checks.owns(name):
+        if is_unsettled or agent.checks.owns(name) or (task is None and name in kept):
             continue
         decision, command = ConsentDecision(), ""
         if task is not None and (offer := task.offer) is not None:

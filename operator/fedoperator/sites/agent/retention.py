@@ -3,11 +3,12 @@ finished may never respond again. Results, the audit log, ledgers and consents a
 
 import os
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds.observed import WorkloadState
+from fedoperator.rounds import kept_failures
+from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import base_models, unfinished_downloads
@@ -54,6 +55,16 @@ def sweep(folder: RunDir, runner: Runner, offers: Collection[Offer]) -> None:
             runner.stop(workload)
     storage.remove_downloads(folder, offers, unfinished_downloads.list_resumable(folder))
     base_models.remove_abandoned(folder, offers)
+
+
+def select_last_failures(workloads: Mapping[str, WorkloadStatus]) -> set[str]:
+    """The offer id of each participant's last failed task. It keeps its log until `sweep`, even if
+    the coordinator withdraws the offer, as it does when a training with resident pods ends."""
+    last = {}
+    for name, workload in sorted(workloads.items(), key=lambda pair: pair[1].created_at):
+        if kept_failures.has_log(workload):
+            last[name.partition(".")[0], workload.key.resident] = name
+    return set(last.values())
 
 
 def _has_outputs(folder: RunDir, training: Path) -> bool:

@@ -143,6 +143,7 @@ class ResidentRunner(Runner):
         """By `_name_resident`."""
         self._queued: dict[str, Task] = {}
         """The tasks that wait for their participant's script, by offer id."""
+        self._unrecorded: set[str] = set()
         notes, errors = resident_notes.read_all(folder.root)
         for error in errors:
             log(error)
@@ -159,6 +160,8 @@ class ResidentRunner(Runner):
             processes = found.get(script.name)
             if processes is not None and script.is_busy:
                 self._follow_task(script, processes)
+                if script.is_busy and script.task.offer.id in self._unrecorded:
+                    continue
             if processes is None or processes.finished:
                 script.is_busy, script.kill_at = False, script.kill_at or time.monotonic()
                 if not self._host.has_processes(script.task.offer.task.training, script.first):
@@ -221,11 +224,15 @@ class ResidentRunner(Runner):
             is_due = self._queued or time.monotonic() - script.checked_at >= _CHECK_INTERVAL
             if is_due and not (script.is_busy or is_stopping):
                 script.checked_at = time.monotonic()
-                if not _has_consent(script, consents, now):
+                if not _has_consent(script.task, consents, now):
                     self._end(script, _CONSENT_CHANGED, at_once=True)
         before = len(self._queued)
         for task in list(self._queued.values()):
-            self._dispatch(task)
+            ahead = self._scripts.get(_name_resident(task.offer))
+            if (ahead is not None and ahead.is_busy) or _has_consent(task, consents, now):
+                self._dispatch(task)
+            else:  # the agent starts it again if the owner's new answer allows that
+                del self._queued[task.offer.id]
         for script in self._scripts.values():
             if script.is_idle and (why := self._reason_to_end(script, trainings, found)):
                 self._end(script, why)
@@ -249,7 +256,8 @@ class ResidentRunner(Runner):
             self._handle_exit(script, processes)
         elif script.is_adopted and self._has_receipt(script.task.offer):
             self._finish(script, processes, TaskResult(WorkloadState.SUCCEEDED))
-            self._end(script, "the agent has restarted", at_once=True)
+            if not script.is_busy:
+                self._end(script, "the agent has restarted", at_once=True)
         else:
             self._note_beginning(script)
 
@@ -319,7 +327,7 @@ class ResidentRunner(Runner):
         except (LedgerError, OSError) as error:
             self._queued.pop(task.offer.id, None)
             result = TaskResult.from_failure(Failure.COUNTED, SITE_DISK_FAILED, str(error))
-            self._host.record(result.apply_to(replace(task.status, queued=False)))
+            self._record(task.offer, result.apply_to(replace(task.status, queued=False)))
             if (script := self._scripts.get(_name_resident(task.offer))) is not None:
                 self._end(script, "its task could not start", at_once=True)
 
@@ -397,10 +405,23 @@ class ResidentRunner(Runner):
 
     def _finish(self, script: Script, processes: WorkloadStatus, result: TaskResult) -> None:
         status = replace(script.task.status, uid=processes.uid, queued=False)
-        self._host.record(result.apply_to(status))
+        if not self._record(script.task.offer, result.apply_to(status)):
+            return
         if result.state is WorkloadState.SUCCEEDED:  # otherwise some ranks may still be working
             resident_notes.remove(self._folder.root, script.name)
         script.is_busy, script.idle_since = False, time.monotonic()
+
+    def _record(self, offer: Offer, outcome: WorkloadStatus) -> bool:
+        """Store a task's outcome, or say once why the next poll has to try again."""
+        try:
+            self._host.record(outcome)
+        except OSError as error:
+            if offer.id not in self._unrecorded:
+                self._log(f"cannot record how {offer.id} has ended: {error}; retrying")
+            self._unrecorded.add(offer.id)
+            return False
+        self._unrecorded.discard(offer.id)
+        return True
 
     def _end(self, script: Script, why: str, *, at_once: bool = False) -> None:
         """Let a script run the code after its loop and exit, or terminate it `at_once`."""
@@ -441,8 +462,8 @@ def _describe(offer: Offer) -> str:
     return f"the resident {what} of {consent_name(offer)}"
 
 
-def _has_consent(script: Script, consents: ConsentStore, now: datetime) -> bool:
-    """Whether the consent is unchanged, and would let the script's last task start again."""
-    decision = consents.check(script.task.offer, now, is_newest=False)
+def _has_consent(task: Task, consents: ConsentStore, now: datetime) -> bool:
+    """Whether the task's consent is unchanged, and would let it start now."""
+    decision = consents.check(task.offer, now, is_newest=False)
     is_met = not decision.violations and not decision.unmet
-    return is_met and script.task.has_same_terms(decision.consent)
+    return is_met and task.has_same_terms(decision.consent)
