@@ -5,12 +5,11 @@ with an older image, only has no progress. Trainings with a privacy budget are n
 """
 
 import asyncio
-import contextlib
 import json
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
@@ -99,9 +98,11 @@ class ProgressPolls:
         known = watched.records if watched and watched.training.uid == training.uid else {}
         ages = ((name, record, time.monotonic() - at) for name, (record, at) in known.items())
         records = {name: one.after(age) for name, one, age in ages if age < activity.KEPT_SECONDS}
-        with _logging_bugs(training):
+        try:
             return activity.build(training, rounds, records, now)
-        return None
+        except Exception:
+            _log_bug(training)
+            return None
 
     def watch(
         self,
@@ -141,8 +142,10 @@ class ProgressPolls:
         return sum(len(watched.sources) for _, watched in trainings)
 
     async def _try_refresh(self, session: aiohttp.ClientSession, key: Key, one: _Watched) -> None:
-        with _logging_bugs(one.training):
+        try:
             await self._refresh(session, key, one)
+        except Exception:
+            _log_bug(one.training)
 
     async def _refresh(self, session: aiohttp.ClientSession, key: Key, watched: _Watched) -> None:
         tasks = _group_by_source(watched, self._clock())
@@ -205,14 +208,10 @@ class ProgressPolls:
                 watched.records[record.task] = record, time.monotonic()
 
 
-@contextlib.contextmanager
-def _logging_bugs(training: Training) -> Iterator[None]:
-    """Log the block's error, because progress must stop neither a training nor the operator."""
-    try:
-        yield
-    except Exception:
-        extra = {"namespace": training.namespace, "training": training.name}
-        log.exception("failed to follow the progress", extra=extra)
+def _log_bug(training: Training) -> None:
+    """Log the current error, because progress must stop neither a training nor the operator."""
+    extra = {"namespace": training.namespace, "training": training.name}
+    log.exception("failed to follow the progress", extra=extra)
 
 
 def _group_by_source(watched: _Watched, now: datetime) -> dict[str, set[str]]:
