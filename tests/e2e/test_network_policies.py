@@ -1,17 +1,16 @@
 """Where NetworkPolicies are enforced, trainings finish, and their scripts reach nothing else."""
 
 import contextlib
-import os
-import re
 import socket
-import sys
 
 import pytest
 
 from benchmarks.harness.certificates import a_certificate
-from devcluster import cluster, settings, shell, stack
+from devcluster import cluster, prometheus, settings, stack
 from devcluster.layout import Layout
+from fedtrain.contract import PROGRESS_PORT
 from tests.support import e2e
+from tests.support.e2e_sites import fedtrain, install_site, is_asked
 from tests.support.sites.tls_proxy import an_entrance
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release]
@@ -34,6 +33,7 @@ for _ in range({tries}):
         break
     time.sleep(1)
 """
+PRINT_COUNT = "print(count_reached())"
 
 
 def a_probing_script(addresses, tries=60):
@@ -97,28 +97,26 @@ def test_without_a_policy_the_same_script_reaches_both(enforcing, listeners):
     assert count_reached("open") == [2, 2, 2]
 
 
-def fedtrain(*words, typed=""):
-    command = (sys.executable, "-m", "fedoperator.cli", *words, "-n", e2e.NAMESPACE)
-    environment = os.environ | {"KUBECONFIG": str(cluster.kubeconfig())}
-    return shell.run(*command, stdin=typed, environment=environment, seconds=300)
+def test_only_the_operator_reaches_the_port_for_progress(enforcing, listeners):
+    def count_from(client, name):
+        """Whether a pod can connect to the port of north in a training."""
+        (north,) = e2e.pods(name, "fedtrain.dev/role=train", "fedtrain.dev/participant=north")
+        probe = PROBE.format(addresses=[(north["status"]["podIP"], PROGRESS_PORT)], tries=0)
+        return int(stack.kubectl("exec", *client, "--", "python", "-c", probe + PRINT_COUNT))
 
-
-def install_site(url, certificate):
-    """Install a site's chart, and return the command with which the coordinator adds it."""
-    repository, _, tag = stack.load_controller().rpartition(":")
-    stack.make_namespace(e2e.NAMESPACE)
-    notes = e2e.helm(
-        *("install", str(stack.CHART), "--wait", f"--set-file=site.caFile={certificate}"),
-        f"--set=site.name=north,site.gateway={url},site.exchange.size=1Gi",
-        f"--set=image.repository={repository},image.tag={tag}",
-    )
-    (line,) = re.findall("fedtrain (site add .*)", notes)
-    return line.split()
-
-
-def is_asked():
-    consents = stack.get("federatedconsents", "-n", e2e.NAMESPACE)["items"]
-    return any(one.get("status", {}).get("state") == "Asked" for one in consents)
+    two = [{"name": "north"}, {"name": "south"}]
+    for name, policy in (("polled", {}), ("exposed", {"policy": "None"})):
+        env = {"STEPS": 9, "HANG_AT": 5}
+        e2e.start_reporting(name, enforcing.image, env, participants=two, network=policy)
+    with prometheus.prometheus(e2e.find_metrics()) as metrics:
+        steps = 'fedtrain_task_step{training=~"polled|exposed"} > 0'
+        e2e.wait_until("all four report", lambda: len(metrics.query(steps)) == 4, pause=1)
+    south = e2e.running_pod("polled", "fedtrain.dev/role=train", "fedtrain.dev/participant=south")
+    assert count_from(["deploy/fedtrain", "-n", e2e.NAMESPACE], "polled") == 1
+    assert count_from([south, "-n", e2e.NAMESPACE], "polled") == 0
+    assert count_from(["listener"], "polled") == 0
+    assert count_from(["listener"], "exposed") == 1
+    stack.kubectl("delete", "fedt", "polled", "exposed", "-n", e2e.NAMESPACE)
 
 
 def read_network_check():
@@ -155,5 +153,5 @@ def test_a_training_at_a_site_finishes_and_reaches_no_listener(enforcing, tmp_pa
             fedtrain("consent", "remote.north", "--data=data", typed="y\n")
             with settings.select(coordinator):
                 assert count_reached("remote") == [0, 0]
-        control = PROBE.format(addresses=addresses, tries=0) + "print(count_reached())"
+        control = PROBE.format(addresses=addresses, tries=0) + PRINT_COUNT
         assert stack.kubectl("exec", "listener", "--", "python", "-c", control) == "2\n"
