@@ -36,6 +36,8 @@ CLAIMS = $(foreach name,north south west,--claim $(name)=runs/data/$(name))
 TRAIN = .venv/bin/fedtrain run $(FINETUNE)/federation.yaml --out runs/specialties --jobs 3 $(CLAIMS)
 # Prints a line every 10 seconds while a command runs that has no progress of its own.
 WHILE = $(PYTHON) examples/waiting.py
+# Hugging Face's libraries draw bars even for a cached model.
+NO_BARS = HF_HUB_DISABLE_PROGRESS_BARS=1
 .PHONY: finetune
 finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospitals, on this machine
 	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
@@ -45,9 +47,10 @@ finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospi
 	$(TRAIN)
 	@rm -rf runs/specialties-model
 	@echo "== exporting the model: fedtrain export runs/specialties runs/specialties-model --merge"
-	@$(WHILE) exporting .venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
+	@$(NO_BARS) $(WHILE) exporting .venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
 	@echo "== asking the exported model: $(FINETUNE)/ask.py"
-	@$(WHILE) asking .venv/bin/python $(FINETUNE)/ask.py runs/specialties-model runs/data/north/test.csv
+	@$(NO_BARS) $(WHILE) asking .venv/bin/python $(FINETUNE)/ask.py \
+		runs/specialties-model runs/data/north/test.csv
 	@echo "== was it worth it?"
 	@# The training has finished, so the same command only prints its result again.
 	@$(TRAIN) --quiet
