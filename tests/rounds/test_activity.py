@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from fedoperator.api.activity import MAX_TASKS
 from fedoperator.rounds import activity
-from fedtrain.contract import ProgressRecord, Stage
+from fedtrain.contract import ProgressRecord, Role, Stage
 from tests.support.rounds.simulator import a_cluster
 
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5}}
@@ -135,3 +135,12 @@ def test_a_status_that_an_older_crd_has_pruned_is_not_written_again():
     cluster = running()
     status = cluster.training.status
     assert activity.merge(status, status, build(cluster, north=5)) == status
+
+
+def test_a_round_is_nearly_over_once_all_have_reported_however_long_the_last_one_took():
+    cluster = running()
+    cluster.advance_time(seconds=160)
+    cluster.in_round(2).advance_time(seconds=20)
+    found = build(cluster.succeed_all(Role.TRAIN).settle())
+    assert count_seconds(cluster, found.round_ends_at) == 0
+    assert count_seconds(cluster, found.ends_at) == 3 * 20

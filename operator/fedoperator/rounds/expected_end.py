@@ -48,9 +48,13 @@ def expect_round_end(
         return None
     own = [task for task in tasks if task.role == Role.TRAIN and task.round == number]
     ends = [end for task in own if (end := _expect_task_end(spec, task, now)) is not None]
+    before = rounds[-2].status.durations if len(rounds) > 1 else {}
+    aggregation = timedelta(seconds=sum(before.get(phase, 0.0) for phase in _AFTER_TRAINING))
     if ends and len(ends) == sum(task.is_open for task in current.participants):
-        before = rounds[-2].status.durations if len(rounds) > 1 else {}
-        return max(ends) + timedelta(seconds=sum(before.get(p, 0.0) for p in _AFTER_TRAINING))
+        return max(ends) + aggregation
+    if current.phase in _AFTER_TRAINING:
+        end = (current.phase_since or now) + aggregation
+        return None if now - end > max(aggregation, USUAL_WAIT) else max(end, now)
     if average is None:
         return None
     usual = timedelta(seconds=average)
