@@ -14,6 +14,10 @@ from fedoperator.common import files
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.agent.ledger import task_records
 from fedoperator.sites.agent.ledger.location import COPIES_FOLDER
+from fedtrain.privacy.ledger import LedgerError
+
+ERRORS = (LedgerError, OSError)
+"""What the functions here raise if the site's disk is full or damaged."""
 
 _INFIX = ".resident-"
 

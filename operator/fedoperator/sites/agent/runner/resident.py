@@ -31,7 +31,6 @@ from fedoperator.sites.agent.runner.local_hub import Channel, LocalHub
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence
 from fedoperator.sites.consent_check import Consent, consent_name
 from fedtrain.contract import Role, is_local_only, resident_name
-from fedtrain.privacy.ledger import LedgerError
 
 _READ_AT_START = (
     *("uid", "parameters", "seed", "adapters", "include", "exclude"),
@@ -324,7 +323,7 @@ class ResidentRunner(Runner):
                 self._launch(self._queued.pop(task.offer.id))
             elif self._is_ready_for(script, task):
                 self._assign(self._queued.pop(task.offer.id), script)
-        except (LedgerError, OSError) as error:
+        except resident_folders.ERRORS as error:
             self._queued.pop(task.offer.id, None)
             result = TaskResult.from_failure(Failure.COUNTED, SITE_DISK_FAILED, str(error))
             self._record(task.offer, result.apply_to(replace(task.status, queued=False)))
