@@ -13,18 +13,21 @@ from grafana_foundation_sdk.builders import (
     stat,
     statetimeline,
     timeseries,
+    trend,
 )
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import common as kinds
 from grafana_foundation_sdk.models.dashboard import (
     DashboardCursorSync,
     DataSourceRef,
+    DataTransformerConfig,
     DynamicConfigValue,
     FieldColorModeId,
     VariableOption,
     VariableRefresh,
     VariableSort,
 )
+from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
 from generate import panels
 
@@ -34,6 +37,7 @@ BUILDERS: Mapping[str, Any] = {
     "stat": stat.Panel,
     "gauge": gauge.Panel,
     "bargauge": bargauge.Panel,
+    "trend": trend.Panel,
     "statetimeline": statetimeline.Panel,
 }
 ROUND_PUBLISHED = f"max(changes(fedtrain_global_model_round{panels.OF_TRAINING}[1m])) > 0"
@@ -88,7 +92,9 @@ def _panel(panel: panels.Panel) -> Any:
     for number, (expression, legend) in enumerate(panel.queries.items()):
         query = prometheus.Dataquery().ref_id(chr(ord("A") + number)).expr(expression)
         query.legend_format(legend)
-        once = panel.kind in ("stat", "gauge", "bargauge")
+        if panel.kind == "trend":
+            query.format(PromQueryFormat.TABLE)
+        once = panel.kind in ("stat", "gauge", "bargauge", "trend")
         made.with_target(query.instant() if once else query.range())
     if not panel.below:
         made.min(0)
@@ -112,7 +118,22 @@ def _panel(panel: panels.Panel) -> Any:
         made.legend(legend_below.placement(kinds.LegendPlacement.BOTTOM))
     if panel.kind == "timeseries":
         _lines(made, panel)
+    if panel.kind == "trend":
+        _plot_over_rounds(made)
     return made
+
+
+def _plot_over_rounds(made: trend.Panel) -> None:
+    """A label is text, but the x axis needs ascending numbers."""
+    number = {"targetField": "round", "destinationType": "number"}
+    steps: dict[str, object] = {
+        "convertFieldType": {"conversions": [number]},
+        "sortBy": {"sort": [{"field": "round"}]},
+        "filterFieldsByName": {"include": {"names": ["round", "Value"]}},
+    }
+    for name, options in steps.items():
+        made.with_transformation(DataTransformerConfig(id_val=name, options=options))
+    made.x_field("round").show_points(kinds.VisibilityMode.ALWAYS)
 
 
 def _lines(made: timeseries.Panel, panel: panels.Panel) -> None:

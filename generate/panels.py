@@ -26,9 +26,10 @@ NO_END = "Not known yet. With a privacy budget, it is after round 1."
 class Panel:
     """A panel of a Grafana dashboard. queries: expression → legend.
 
-    kind: timeseries, stat, gauge, bargauge or statetimeline. below: whether the axis may begin
-    below zero. named: whether a stat shows its legend instead of its value. right: legends of the
-    series that use the axis on the right. empty: what the panel says while it has no data.
+    kind: timeseries, stat, gauge, bargauge, statetimeline, or trend, whose x axis is the
+    label `round`. below: whether the axis may begin below zero. named: whether a stat
+    shows its legend instead of its value. right: legends of the series that use the axis on the
+    right. empty: what the panel says while it has no data.
     """
 
     title: str
@@ -119,10 +120,10 @@ def number(title: str, description: str, query: str, unit: str = "short", empty:
     return Panel(title, description, queries, unit, kind="stat", width=4, height=4, empty=empty)
 
 
-def word(title: str, description: str, query: str, label: str) -> Panel:
+def word(title: str, description: str, query: str, label: str, empty: str = "") -> Panel:
     """A panel that shows the value of a label."""
     shown = {query: f"{{{{{label}}}}}"}
-    return Panel(title, description, shown, kind="stat", width=4, height=4, named=True)
+    return Panel(title, description, shown, kind="stat", width=4, height=4, named=True, empty=empty)
 
 
 PHASE = f"{best('training_phase', 'phase')} == 1"
@@ -152,8 +153,12 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             width=4,
             height=4,
         ),
-        number(
-            "Round", "Round in progress; 0 while the initial model is made.", best("training_round")
+        word(
+            "Main metric",
+            "The metric that the panels below are about.",
+            best("training_main_metric", "metric"),
+            "metric",
+            NO_SCORES,
         ),
         number(
             "Round ends in",
@@ -170,9 +175,10 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             NO_END,
         ),
         Panel(
-            "Main metric",
-            "The score that `kubectl get` shows, for the last evaluated global model.",
-            {of_main_metric(best("global_metric", "metric")): "{{metric}}"},
+            "Main metric by round",
+            "The score that `kubectl get` shows, for each of the last 50 evaluated rounds.",
+            {of_main_metric(best("global_metric_by_round", "metric, round")): "{{metric}}"},
+            kind="trend",
             below=True,
             empty=NO_SCORES,
         ),

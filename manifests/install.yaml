@@ -1306,28 +1306,29 @@ data:
         "reduceOptions": {
          "calcs": []
         },
-        "textMode": "auto",
+        "textMode": "name",
         "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "min": 0
+         "min": 0,
+         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants."
         },
         "overrides": []
        },
        "id": 4,
        "targets": [
         {
-         "expr": "max(fedtrain_training_round{namespace=\"$namespace\",training=\"$training\"})",
+         "expr": "max by (metric) (fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"})",
          "refId": "A",
          "instant": true,
          "range": false,
-         "legendFormat": "round"
+         "legendFormat": "{{metric}}"
         }
        ],
-       "title": "Round",
-       "description": "Round in progress; 0 while the initial model is made.",
+       "title": "Main metric",
+       "description": "The metric that the panels below are about.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1433,28 +1434,61 @@ data:
        "repeatDirection": "h"
       },
       {
-       "type": "timeseries",
+       "type": "trend",
        "transparent": false,
-       "transformations": [],
+       "transformations": [
+        {
+         "id": "convertFieldType",
+         "options": {
+          "conversions": [
+           {
+            "targetField": "round",
+            "destinationType": "number"
+           }
+          ]
+         }
+        },
+        {
+         "id": "sortBy",
+         "options": {
+          "sort": [
+           {
+            "field": "round"
+           }
+          ]
+         }
+        },
+        {
+         "id": "filterFieldsByName",
+         "options": {
+          "include": {
+           "names": [
+            "round",
+            "Value"
+           ]
+          }
+         }
+        }
+       ],
        "options": {
         "legend": {
          "displayMode": "list",
          "placement": "bottom",
-         "showLegend": true,
+         "showLegend": false,
          "calcs": []
         },
         "tooltip": {
-         "mode": "multi",
+         "mode": "single",
          "sort": "asc"
-        }
+        },
+        "xField": "round"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
          "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
          "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
+          "showPoints": "always"
          }
         },
         "overrides": []
@@ -1462,15 +1496,16 @@ data:
        "id": 7,
        "targets": [
         {
-         "expr": "max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "expr": "max by (metric, round) (fedtrain_global_metric_by_round{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
          "refId": "A",
-         "instant": false,
-         "range": true,
+         "instant": true,
+         "range": false,
+         "format": "table",
          "legendFormat": "{{metric}}"
         }
        ],
-       "title": "Main metric",
-       "description": "The score that `kubectl get` shows, for the last evaluated global model.",
+       "title": "Main metric by round",
+       "description": "The score that `kubectl get` shows, for each of the last 50 evaluated rounds.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -8586,6 +8621,27 @@ spec:
                   - worst
                   - best
                   type: object
+              evaluations:
+                items:
+                  description: The main metrics of one global model.
+                  properties:
+                    round:
+                      description: Number of the round that published the model.
+                      type: integer
+                    metrics:
+                      description: The main metric and up to two others, as status.metrics had them.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                  required:
+                  - round
+                  type: object
+                maxItems: 50
+                type: array
+                description: The last 50 evaluated models, in order, so that Prometheus misses none
+                  between scrapes.
+                x-kubernetes-list-type: atomic
               baselines:
                 description: Each participant's metrics for spec.evaluation.baselines and for the
                   global model.

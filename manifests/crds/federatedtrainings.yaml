@@ -4943,6 +4943,27 @@ spec:
                   - worst
                   - best
                   type: object
+              evaluations:
+                items:
+                  description: The main metrics of one global model.
+                  properties:
+                    round:
+                      description: Number of the round that published the model.
+                      type: integer
+                    metrics:
+                      description: The main metric and up to two others, as status.metrics had them.
+                      maxProperties: 20
+                      type: object
+                      additionalProperties:
+                        type: number
+                  required:
+                  - round
+                  type: object
+                maxItems: 50
+                type: array
+                description: The last 50 evaluated models, in order, so that Prometheus misses none
+                  between scrapes.
+                x-kubernetes-list-type: atomic
               baselines:
                 description: Each participant's metrics for spec.evaluation.baselines and for the
                   global model.

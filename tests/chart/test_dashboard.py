@@ -25,7 +25,7 @@ from fedoperator.api.round import (
     RoundStatus,
     TaskStatus,
 )
-from fedoperator.api.status import TrainingStatus
+from fedoperator.api.status import PastEvaluation, TrainingStatus
 from fedoperator.controller.metrics.registry import OperatorMetrics, TrainingSnapshot
 from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
@@ -85,6 +85,7 @@ def a_training_that_shows_everything() -> TrainingSnapshot:
     scores = {"together": {"accuracy": 0.9}}
     status = TrainingStatus(
         score="accuracy=0.9",
+        evaluations=[PastEvaluation(round=1, metrics={"accuracy": 0.9})],
         baselines=Baselines(
             participants=[ParticipantScores(name="north", **scores)], mean=Scores(**scores)
         ),

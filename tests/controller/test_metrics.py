@@ -318,6 +318,19 @@ def test_shared_noise_has_a_second_total_once_the_roster_is_known(
     assert list(found) == pytest.approx(second, abs=0.01)  # as in docs/explanation/privacy.md
 
 
+def test_one_scrape_of_a_new_operator_has_each_of_the_last_fifty_evaluations(telemetry):
+    cluster = a_cluster(1, rounds=53, quorum={}, history=2, evaluation={"by": "Participants"})
+    expected = {}
+    while not cluster.settle().training.status.terminal:
+        for task in cluster.active_tasks():
+            cluster.succeed(task, metrics={"accuracy": (value := 0.2 + task.round / 100)})
+            if task.round > 3:
+                expected[f"metric=accuracy,round={task.round}"] = value
+    stored = TrainingStatus.model_validate(cluster.training.status.to_dict())
+    telemetry.set_training(KEY, TrainingSnapshot(status=stored))
+    assert values(telemetry, "fedtrain_global_metric_by_round") == pytest.approx(expected)
+
+
 def test_promtool_has_nothing_to_say_about_our_metrics(promtool, telemetry):
     measured = AggregationStats(bytes=1, seconds=1.0, peak_memory=1)
     record = a_record(1, accepted("north", samples=1, seconds=1.0, weight=1.0), measured=measured)

@@ -21,6 +21,9 @@ from fedoperator.api.guarantee import GuaranteeStatus
 MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
 
+MAX_EVALUATIONS = 50
+"""The most entries in status.evaluations."""
+
 
 class ParticipantCounts(StatusModel):
     """Numbers of participants in the current round, by their state, such as running or failed."""
@@ -65,6 +68,16 @@ class BestModel(StatusModel):
 
     model: GlobalModel | None = None
     """Path and digest of the model. keep.best sets how many best models stay on the volume."""
+
+
+class PastEvaluation(StatusModel):
+    """The main metrics of one global model."""
+
+    round: int
+    """Number of the round that published the model."""
+
+    metrics: Metrics = {}
+    """The main metric and up to two others, as status.metrics had them."""
 
 
 class ParticipantValue(StatusModel):
@@ -261,6 +274,9 @@ class TrainingStatus(StatusModel):
 
     spread: Spreads = {}
     """For each metric in `metrics`, the evaluators with the worst and the best value."""
+
+    evaluations: Annotated[list[PastEvaluation], Field(max_length=MAX_EVALUATIONS)] | None = None
+    """The last 50 evaluated models, in order, so that Prometheus misses none between scrapes."""
 
     baselines: Baselines | None = None
     """Each participant's metrics for spec.evaluation.baselines and for the global model."""

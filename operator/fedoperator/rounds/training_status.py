@@ -6,7 +6,13 @@ from datetime import datetime
 
 from fedoperator.api.base import Condition, GlobalModel
 from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus
-from fedoperator.api.status import ParticipantCounts, Phase, TrainingStatus
+from fedoperator.api.status import (
+    MAX_EVALUATIONS,
+    ParticipantCounts,
+    PastEvaluation,
+    Phase,
+    TrainingStatus,
+)
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
 from fedoperator.rounds import (
@@ -157,7 +163,17 @@ def _metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
         found["metrics"] = evaluated[-1].status.metrics
         found["from_counts"] = evaluated[-1].status.from_counts
         found["spread"] = evaluated[-1].status.spread
-    return found
+    return found | {"evaluations": _list_evaluations(training, evaluated) or None}
+
+
+def _list_evaluations(training: Training, new: Sequence[FederatedRound]) -> list[PastEvaluation]:
+    """Each keeps three metrics, because the main one may change as the model improves."""
+    known = {one.round: one for one in training.status.evaluations or ()}
+    for rnd in new:
+        names = main_metric.rank([rnd.status.metrics], training.spec)[:3]
+        metrics = {name: rnd.status.metrics[name] for name in names}
+        known[rnd.spec.round] = PastEvaluation(round=rnd.spec.round, metrics=metrics)
+    return [known[number] for number in sorted(known)[-MAX_EVALUATIONS:]]
 
 
 def format_score(training: Training, metrics: Mapping[str, float]) -> str:

@@ -119,6 +119,9 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield "global_metric_from_counts", (metric,), float(metric in status.from_counts)
     if status.evaluated_round is not None:
         yield "global_metric_round", (), status.evaluated_round
+    for past in status.evaluations or ():
+        for metric, value in past.metrics.items():
+            yield "global_metric_by_round", (metric, str(past.round)), value
     if (found := status.guarantee) is not None and found.caveat:
         yield "training_epsilon_bound", (), math.inf if found.epsilon is None else found.epsilon
     if snapshot.budget is not None:

@@ -1,8 +1,8 @@
 """The metrics of a training: name without the prefix fedtrain_ → meaning, labels, and source.
 
 docs/reference/metrics.md is generated from this file. Each label has a limited number of values:
-participants, at most twenty metrics, fixed words, at most `collector.MAX_REASONS` reasons, or one
-reason for each participant.
+participants, at most twenty metrics, fifty rounds, fixed words, at most `collector.MAX_REASONS`
+reasons, or one reason for each participant.
 """
 
 from typing import NamedTuple
@@ -60,6 +60,12 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     ),
     "global_metric_round": MetricDefinition(
         _TRAINING, "Round of the global model that was last evaluated."
+    ),
+    "global_metric_by_round": MetricDefinition(
+        _TRAINING,
+        "The main metric and up to two others, for each of the last 50 evaluated rounds, including"
+        " those that fell between two scrapes.",
+        ("metric", "round"),
     ),
     "training_main_metric": MetricDefinition(
         _TRAINING, "1 for the metric that `kubectl get` shows as the score.", ("metric",)
