@@ -45,7 +45,7 @@ def test_a_line_has_the_slowest_participant_and_the_end() -> None:
     view = show(report(cluster, north=60, south=600, east=30), cluster)
     assert view.format_line() == (
         "round 1/3: training, 0 of 3 done; south at step 30/120, loss 0.5123, 1,200 tokens/s, "
-        "GPU 3 GiB, 10m left; last round ends in about 30m, this one in 10m"
+        "GPU 3 GiB, 10m left; final round ends in about 30m, this one in 10m"
     )
     assert [(row.name, row.share) for row in view.rows] == [
         (name, 0.25) for name in ("south", "north", "east")

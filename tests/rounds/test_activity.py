@@ -144,3 +144,11 @@ def test_a_round_is_nearly_over_once_all_have_reported_however_long_the_last_one
     found = build(cluster.succeed_all(Role.TRAIN).settle())
     assert count_seconds(cluster, found.round_ends_at) == 0
     assert count_seconds(cluster, found.ends_at) == 3 * 20
+
+
+def test_a_participant_that_starts_again_needs_a_whole_round():
+    cluster = running()
+    cluster.advance_time(seconds=100)
+    cluster.in_round(2).advance_time(seconds=50)
+    cluster.fail(cluster.task("north"))
+    assert count_seconds(cluster, build(cluster.settle()).round_ends_at) == 100

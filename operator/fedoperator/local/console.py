@@ -30,7 +30,7 @@ from fedoperator.rounds.totals import Totals
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import gain, gain_text, guarantee, main_metric
-from fedtrain.contract import ANSWERS_FOLDER, Role, format_epsilon, training_folder
+from fedtrain.contract import ANSWERS_FOLDER, Role, Stage, format_epsilon, training_folder
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
 LONGEST_SILENCE = 8.0
@@ -191,7 +191,10 @@ class LiveConsole(Console):
         status, spec = training.status, training.spec
         counts = status.participants
         published = status.global_model.round if status.global_model else 0
-        part = counts.reported / counts.invited if counts.invited else 0.0
+        tasks = status.activity.tasks if status.activity else ()
+        steps = [t for t in tasks if (t.role, t.stage) == (Role.TRAIN, Stage.TRAINING)]
+        begun = sum((task.step or 0) / task.total for task in steps if task.total)
+        part = min(1.0, (counts.reported + begun) / counts.invited) if counts.invited else 0.0
         done = published if published >= status.round else published + part * 0.9
         metric = status.score.rpartition("=")[0]
         details = [Totals.from_training(training).annotate(status.score, metric)]

@@ -246,7 +246,10 @@ def _describe_end(training: Training, now: datetime | None) -> str:
     if not last:
         return ""
     is_worth_it = own and own != last and (activity.round_seconds or 60) >= 10
-    return f"last round ends in about {last}" + (f", this one in {own}" if is_worth_it else "")
+    spec = training.spec
+    later = {"training alone": "Alone" in spec.baselines, "fine-tuning": spec.fine_tune is not None}
+    text = f"final round ends in about {last}" + (f", this one in {own}" if is_worth_it else "")
+    return _join(", then ", text, " and ".join(work for work, follows in later.items() if follows))
 
 
 def _join(separator: str, *parts: str) -> str:

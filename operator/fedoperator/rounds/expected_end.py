@@ -58,7 +58,9 @@ def expect_round_end(
     if average is None:
         return None
     usual = timedelta(seconds=average)
-    end = _find_start(current, usual) + usual
+    again = [t for t in current.participants if t.is_open and (t.attempt > 1 or not t.is_live)]
+    starts = [t.started_at if t.state == "Running" and t.started_at else now for t in again]
+    end = max([_find_start(current, usual), *starts]) + usual
     # A round that is a little late hardly delays the training. After that, nothing is known.
     return None if now - end > max(usual, USUAL_WAIT) else max([end, now, *ends])
 
