@@ -29,7 +29,7 @@ http {{
   uwsgi_temp_path {home}/uwsgi;
   scgi_temp_path {home}/scgi;
   server {{
-    listen 127.0.0.1:{port} ssl;
+    listen {address}:{port} ssl;
     ssl_certificate {certificate};
     ssl_certificate_key {key};
     location / {{ proxy_pass {gateway}; }}
@@ -39,16 +39,17 @@ http {{
 
 
 @contextlib.contextmanager
-def nginx(home: Path, gateway: str) -> Iterator[tuple[str, Path]]:
+def nginx(home: Path, gateway: str, address: str = "127.0.0.1") -> Iterator[tuple[str, Path]]:
     """Start nginx as a proxy before the gateway; yield nginx's URL and certificate file."""
     home.mkdir()
-    certificate, key = a_certificate(home, "127.0.0.1")
+    certificate, key = a_certificate(home, address)
     (port,) = free_ports(1)
     configuration = home / "nginx.conf"
     configuration.write_text(
         CONFIGURATION.format(
             user=getpass.getuser(),
             home=home,
+            address=address,
             port=port,
             certificate=certificate,
             key=key,
@@ -57,7 +58,7 @@ def nginx(home: Path, gateway: str) -> Iterator[tuple[str, Path]]:
     )
     process = subprocess.Popen([str(NGINX), "-c", configuration, "-e", home / "error.log"])
     try:
-        yield f"https://127.0.0.1:{port}", certificate
+        yield f"https://{address}:{port}", certificate
     finally:
         process.terminate()
         process.wait(timeout=10)
