@@ -30,6 +30,7 @@ from fedtrain.identity.roster import Roster
 from tests.support.e2e import (
     NAMESPACE,
     PRIVATE_SCRIPT,
+    a_script,
     helm,
     reaches,
     record_of,
@@ -128,6 +129,7 @@ def entrance(
             *("--set=site.name=hospital-a", f"--set=site.gateway={url}"),
             *("--set=site.exchange.size=1Gi", f"--set-file=site.caFile={certificate}"),
             *(f"--set=image.repository={repository}", f"--set=image.tag={tag}"),
+            "--set=site.resident=10m",  # only for the trainings that ask for it
         )
         (line,) = re.findall("fedtrain (site add .*)", said)
         fedtrain(cluster.kubeconfig(), *line.split(), "-n", NAMESPACE)
@@ -270,20 +272,20 @@ def test_the_owner_of_the_data_decides_what_runs_at_the_site(hospital, claims):
     assert log.count("is downloading the global model") <= 1, log
 
 
-def an_identity(key: SecretKey, roster: Roster, namespace: str) -> dict[str, Any]:
+def an_identity(key: SecretKey, roster: Roster, namespace: str, training: str) -> dict[str, Any]:
     texts = {"key": key.line + "\n", "roster.json": roster.to_json()}
-    metadata = {"name": f"{key.name}-identity", "namespace": namespace}
+    metadata = {"name": f"{key.name}-{training}", "namespace": namespace}
     return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": texts}
 
 
-def a_sealed_training(hospital: Kubectl) -> dict[str, Any]:
+def a_sealed_training(hospital: Kubectl, name: str = "story") -> dict[str, Any]:
     """The training of examples/05-sites, for which this creates the identities. Only hospital-a is
     at a site. There is no privacy budget, which needs torch."""
     names, holders = ("university", "hospital-a", "hospital-b"), ["hospital-a", "university"]
-    keys = {name: SecretKey.generate(name) for name in names}
+    keys = {one: SecretKey.generate(one) for one in names}
     roster = Roster.from_keys([key.public for key in keys.values()], holders)
     federation: dict[str, Any] = yaml.safe_load(FEDERATION.read_text())
-    federation["metadata"] = {"name": "story", "namespace": NAMESPACE}
+    federation["metadata"] = {"name": name, "namespace": NAMESPACE}
     spec = federation["spec"]
     spec["trainer"]["image"] = stack.load_script("05-sites")
     spec |= {
@@ -296,11 +298,11 @@ def a_sealed_training(hospital: Kubectl) -> dict[str, Any]:
     university, _, other = spec["participants"]
     del other["site"]
     for participant in (university, other):
-        participant["identity"] = {"secretName": f"{participant['name']}-identity"}
-        stack.apply(an_identity(keys[participant["name"]], roster, NAMESPACE))
+        participant["identity"] = {"secretName": f"{participant['name']}-{name}"}
+        stack.apply(an_identity(keys[participant["name"]], roster, NAMESPACE, name))
     university["scratch"] = {"claimName": "university"}
     stack.apply(a_claim("university", NAMESPACE))
-    create(hospital, an_identity(keys["hospital-a"], roster, SITE))
+    create(hospital, an_identity(keys["hospital-a"], roster, SITE, name))
     return federation
 
 
@@ -312,7 +314,7 @@ def listed(*words: str) -> bool:
 
 def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims, tmp_path):
     name = "story.hospital-a"
-    given = ("-n", SITE, "--data=ct-scans", "--identity=hospital-a-identity")
+    given = ("-n", SITE, "--data=ct-scans", "--identity=hospital-a-story")
     stack.apply(a_sealed_training(hospital))
     wait_until("the hospital is asked", lambda: consent(hospital, name).get("state") == "Asked")
 
@@ -356,6 +358,32 @@ def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims,
     accuracy = np.mean(answers == labels[:360])
     assert accuracy == pytest.approx(status["metrics"]["accuracy"], abs=1e-3)
     assert accuracy > 0.8
+
+
+FINDS_A_NEW_COPY = """if ledger := os.environ.get("FEDTRAIN_LEDGER"):
+        open(f"{ledger}/seen", "x").close()"""
+"""Fails if the folder for the ledger is gone, or still has the last task's files."""
+
+
+def test_a_hospitals_pods_stay_between_tasks_until_it_withdraws(hospital, claims):
+    name, training = "warm.hospital-a", a_sealed_training(hospital, "warm")
+    training["spec"] |= {"rounds": 1000, "pods": "Resident", "strategy": {"normBound": 100.0}}
+    training["spec"]["trainer"]["command"] = ["python", "-c", a_script(FINDS_A_NEW_COPY)]
+    stack.apply(training)
+    wait_until("the hospital is asked", lambda: consent(hospital, name).get("state") == "Asked")
+    given = ("-n", SITE, "--data=ct-scans", "--identity=hospital-a-warm", "--scratch=scratch")
+    said = fedtrain(hospital.kubeconfig, "consent", name, *given, typed="y\n")
+    assert "keeps running for up to 10m" in said
+    wait_until("four rounds are over", lambda: status_of("warm").get("round", 0) > 4)
+
+    jobs = hospital.read("jobs", "-n", SITE, "-l", "fedtrain.dev/training=warm")["items"]
+    names = [job["metadata"]["name"] for job in jobs]
+    assert names == ["warm-open-1-hospital-a-1", "warm-train-1-hospital-a-1"]
+    assert {one["state"] for one in record_of("warm", 4)["status"]["participants"]} == {"Accepted"}
+
+    fedtrain(hospital.kubeconfig, "consent", name, "-n", SITE, "--refuse")
+    wait_until("no pod runs", lambda: not pods(hospital, "warm"))
+    stack.kubectl("delete", "fedt", "warm", "-n", NAMESPACE)
 
 
 @for_release
