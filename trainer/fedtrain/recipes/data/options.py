@@ -24,6 +24,9 @@ class DataOptions:
         private: Whether the task has a privacy budget. Each record is then read on its own, needs a
             person, and is skipped whatever is wrong with it.
         for_owner: Whether only the owner of the data sees the log, which may then quote the files.
+        encoding: The encoding of the text files, or None to recognize it.
+        keeps_old_reading: Whether the training began before 0.4.0. It then gets the same records as
+            it did, and only warnings where today's readers would read or refuse others.
     """
 
     files: tuple[str, ...]
@@ -36,6 +39,8 @@ class DataOptions:
     one_record_per_patient: bool = False
     private: bool = False
     for_owner: bool = False
+    encoding: str | None = None
+    keeps_old_reading: bool = False
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():
