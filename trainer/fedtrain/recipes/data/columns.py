@@ -40,6 +40,7 @@ class Columns:
     Args:
         flatten: See `Encoder.flatten`.
         context: The names of the columns that get the roles `context 1`, `context 2` and so on.
+        whole_rows: Whether the readers also keep all other columns, in `Record.whole`.
     """
 
     def __init__(
@@ -48,8 +49,10 @@ class Columns:
         shapes: Sequence[Shape],
         flatten: Callable[[dict[str, object]], dict[str, object]] = dict,
         context: Sequence[str] = (),
+        *,
+        whole_rows: bool = False,
     ) -> None:
-        self._flatten = flatten
+        self._flatten, self.whole_rows = flatten, whole_rows
         self.context_roles = [f"context {number}" for number, _ in enumerate(context, 1)]
         self._mapping = {**mapping, **dict(zip(self.context_roles, context, strict=True))}
         self._further = [*self.context_roles, *({"patient"} & set(mapping))]

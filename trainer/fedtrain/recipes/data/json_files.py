@@ -160,6 +160,7 @@ def _pick_columns(
         if isinstance(value, _Object):
             first, text, value = first or here, value.text, columns.flatten(value)
             unseen.difference_update(value)
+        whole = text.strip().removesuffix(",") if columns.whole_rows else None
         if isinstance(value, UnusableRecord):
             yield Record(here, value)
         elif not isinstance(value, dict):
@@ -172,10 +173,10 @@ def _pick_columns(
             for role in ANSWER_ROLES:
                 if isinstance(picked.get(role), dict | list):
                     picked[role] = JsonAnswer(picked[role], text, roles[role])
-            yield Record(here, picked, tuple(value))
+            yield Record(here, picked, tuple(value), whole=whole)
         else:
             cause = f"the record is missing a column; expected {columns.describe()}"
-            yield Record(here, UnusableRecord(cause))
+            yield Record(here, UnusableRecord(cause), whole=whole)
     if first and (unseen or not roles) and not private:
         raise columns.missing_error(first)
 

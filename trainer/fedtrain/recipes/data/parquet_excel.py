@@ -8,6 +8,7 @@ import math
 import re
 import warnings
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from fedtrain.recipes.data.record_types import (
     Location,
     Record,
     UnusableRecord,
+    WholeRow,
     too_large_error,
     try_record,
     unreadable_error,
@@ -66,10 +68,14 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
         with parquet.ParquetFile(path, buffer_size=1 << 16, pre_buffer=False) as file:
             header = file.schema_arrow.names
             names = {role: header[at] for role, at in columns.locate(header, location).items()}
-            batches = file.iter_batches(64, columns=list(set(names.values())), use_threads=False)
+            wanted = None if columns.whole_rows else list(set(names.values()))
+            batches = file.iter_batches(64, columns=wanted, use_threads=False)
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
                 values = row if isinstance(row, UnusableRecord) else try_record(_pick, row, names)
-                if isinstance(values, UnusableRecord) or any(values.values()):
+                if columns.whole_rows and not isinstance(row, UnusableRecord):
+                    whole = WholeRow(list(row), list(row.values()))
+                    yield Record(rows.at(number), values, header, whole=whole)
+                elif isinstance(values, UnusableRecord) or any(values.values()):
                     yield Record(rows.at(number), values, header)
     except (arrow.ArrowException, OSError, ValueError, OverflowError) as error:
         raise unreadable_error(
@@ -127,11 +133,14 @@ def read_workbook(
 
 
 def _refuse_error_cells(record: Record, columns: Columns) -> Record:
+    if isinstance(whole := record.whole, WholeRow):
+        cells = [str(cell).removeprefix(ERROR_CELL) for cell in whole.cells]
+        record = replace(record, whole=WholeRow(whole.names, cells))
     if not isinstance(record.values, UnusableRecord):
         for role, value in record.values.items():
-            if value == ERROR_CELL:
+            if str(value).startswith(ERROR_CELL):
                 cause = f"column {columns.name(role)} has a formula error"
-                return Record(record.location, UnusableRecord(cause))
+                return Record(record.location, UnusableRecord(cause), whole=record.whole)
     return record
 
 
@@ -157,7 +166,7 @@ def _stringify_row(row: Any) -> list[str]:
 def _stringify_cell(cell: Any) -> str:
     value = cell.value
     if cell.data_type == "e":
-        return ERROR_CELL
+        return f"{ERROR_CELL}{value}"
     if isinstance(value, str):
         return ESCAPE.sub(lambda match: chr(int(match[1], 16)), value)
     # A code such as 007 is often stored as the number 7 with the format 000.

@@ -39,6 +39,10 @@ class DamagedRecord(UnusableRecord):
         self.reason = reason
 
 
+class LeftOut(UnusableRecord):
+    """A record that its annotator rejected or that nobody annotated, which is no damage."""
+
+
 @dataclass(frozen=True, slots=True)
 class Document:
     """Consecutive records of one person without an id. A copy of them has the same `digest`."""
@@ -48,16 +52,28 @@ class Document:
 
 
 @dataclass(frozen=True, slots=True)
+class WholeRow:
+    """All columns of a table's row, in order. A row that is unusable, or that has values beside the
+    header, may have fewer or more `cells` than `names`. Only Parquet has cells other than text."""
+
+    names: Sequence[str]
+    cells: Sequence[object]
+
+
+@dataclass(frozen=True, slots=True)
 class Record:
     """The values of one record by their role (see `Encoder.shapes`), or why there are none.
 
-    `names` are those of all its columns, used or not, if its format has any.
+    `names` are those of all its columns, used or not, if its format has any. With
+    `Columns.whole_rows`, `whole` is the record as the file has it, even if it is unusable: a row,
+    or the text of a JSON object. It is None for other formats, and for what could not be parsed.
     """
 
     location: Location
     values: Mapping[str, object] | UnusableRecord
     names: Sequence[str] = ()
     document: Document | None = None
+    whole: WholeRow | str | None = None
 
 
 def unreadable_error(location: Location, cause: str) -> DataError:

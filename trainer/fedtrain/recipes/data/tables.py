@@ -4,7 +4,13 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, unreadable_error
+from fedtrain.recipes.data.record_types import (
+    Location,
+    Record,
+    UnusableRecord,
+    WholeRow,
+    unreadable_error,
+)
 
 MAX_TITLE_ROWS = 50
 
@@ -61,13 +67,24 @@ def read_rows(
     padded = delimited and any(name != name.strip() for name in names[:width])
     named = names[:width]
     shortest, titles = sys.maxsize, _fold(named)
+
+    def keep_whole(cells: Sequence[str]) -> WholeRow | None:
+        if not columns.whole_rows:
+            return None
+        cells = cells[: max(width, measure_width(cells))]
+        if padded:
+            return WholeRow([name.strip() for name in named], [cell.strip() for cell in cells])
+        return WholeRow(named, cells)
+
     for number, cells in rows:
         if number <= start:
             continue
         if isinstance(cells, UnusableRecord):
             yield Record(location.at(number), cells)
             continue
-        if not (filled := measure_width(cells)):
+        # In a table of one column, "" is a row with an empty value, unlike an empty line.
+        is_kept = columns.whole_rows and len(cells) == len(names) == 1
+        if not (filled := measure_width(cells)) and not is_kept:
             continue
         if filled == width and sorted(folded := _fold(cells[:filled])) == sorted(titles):
             if folded == titles:
@@ -78,13 +95,13 @@ def read_rows(
         if delimited and (is_shifted or not has_width(cells, width)):
             more = "fewer" if len(cells) < width else "more"
             cause = f"the row has {more} cells than the header; check its quotes"
-            yield Record(location.at(number), UnusableRecord(cause))
+            yield Record(location.at(number), UnusableRecord(cause), whole=keep_whole(cells))
             continue
         shortest = min(shortest, len(cells))
         values = {role: cells[at] if at < len(cells) else "" for role, at in positions.items()}
         if padded:
             values = {role: value.strip() for role, value in values.items()}
-        yield Record(location.at(number), values, named)
+        yield Record(location.at(number), values, named, whole=keep_whole(cells))
 
 
 def _fold(cells: Sequence[str]) -> list[str]:
