@@ -148,3 +148,9 @@ def test_a_run_of_a_released_version_continues_with_its_own_hash_algorithm(tmp_p
     assert digest == contract.split_digest(earlier.status.global_model.digest)[0]
     first, _ = model_history.read_own_history(tmp_path / "second" / task.output)[1]
     assert (first.name, first.privacy, first.is_early) == (earlier.name, "none", True)
+    models = (
+        Path(task.source),
+        tmp_path / "second" / task.output,
+    )
+    schemas = [(folder / contract.SCHEMA_FILE).read_text() for folder in models]
+    assert [contract.has_old_reading(text) for text in schemas] == [True, False]

@@ -78,16 +78,18 @@ def test_parquet_has_no_text_to_keep(tmp_path):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("words", [(), ("--lora",)])
 @pytest.mark.parametrize("is_new", [False, True])
-def test_only_a_new_training_reads_them(tmp_path, monkeypatch, capfd, is_new, words):
+def test_only_a_new_training_reads_them(tmp_path, monkeypatch, capfd, is_new):
     site = Site(tmp_path, monkeypatch)
     file = site.data / "train.jsonl"
     file.write_text(2 * file.read_text() + '{"prompt": "w5", "completion": {"w6": 1}}')
-    with monkeypatch.context() as patch:
-        if not is_new:
-            patch.setattr("fedtrain.recipes.sft.recipe.mark_json_answers", lambda _: None)
-        site.begin(*words)
+    site.begin()
+    if not is_new:
+        path = site.exchange.root / site.exchange.model.path / "schema.json"
+        schema = json.loads(path.read_text())
+        del schema["history_v1"]["reading"]
+        path.unlink()
+        path.write_text(json.dumps(schema))
     site.run(site.task(steps=1))
     expected = f"read {2 * RECORDS + 1} records from 1 file, skipped {int(not is_new)}"
     assert expected in capfd.readouterr().err

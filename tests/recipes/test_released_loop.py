@@ -171,9 +171,10 @@ def test_the_models_files_and_scores_are_the_same(compared):
 def read_files(folder):
     files = {file.name: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
     del files["manifest.json"]  # it has the digests of the others
+    files["schema.json"] = schema = json.loads(files["schema.json"])
+    schema["history_v1"].pop("reading", None)  # marks the trainings that began after 0.3.0
     for name in files.keys() & {"config.json", "base_config.json", "adapter_config.json"}:
         files[name] = config = json.loads(files[name])
-        config.pop("fedtrain_json_answers", None)  # marks the trainings that began after 0.3.0
         if isinstance(config.get("target_modules"), list):
             config["target_modules"].sort()  # PEFT writes a set
     return files

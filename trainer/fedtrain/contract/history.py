@@ -26,6 +26,8 @@ WITHOUT_NOISE_KEY = "withoutNoise"
 """True in the result of a task that has copied a model which was once trained without noise."""
 
 _SCHEMA_KEY = "history_v1"
+_READING = 2
+"""How recipes read a training's files. Before 0.4.0, an initial model stated none."""
 _TEXT_LIMIT = 500
 _MALFORMED = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
 
@@ -70,8 +72,21 @@ def describe_shared_noise(colluders: int | None = None) -> str:
 
 def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:
     """The schema.json of the initial model of a training, with the earlier trainings."""
-    entry = {"name": name, "uid": uid, "trainings": [dataclasses.asdict(one) for one in earlier]}
+    trainings = [dataclasses.asdict(one) for one in earlier]
+    entry = {"name": name, "uid": uid, "trainings": trainings, "reading": _READING}
     return json.dumps({**json.loads(schema_text), _SCHEMA_KEY: entry}, indent=1) + "\n"
+
+
+def has_old_reading(schema_text: str) -> bool:
+    """Whether a version before 0.4.0 has made, imported or copied the training's initial model.
+
+    Such a training keeps its records, or later rounds would be tested on others than its baselines.
+    Raises ValueError if the text is not JSON.
+    """
+    try:
+        return "reading" not in json.loads(schema_text)[_SCHEMA_KEY]
+    except (KeyError, TypeError):
+        return True
 
 
 def read_global_history(manifest: Mapping[str, Any], schema_text: str) -> list[TrainingRecord]:

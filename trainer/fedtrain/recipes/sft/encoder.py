@@ -24,7 +24,6 @@ class ExampleEncoder(Encoder):
         stops: The tokens that may end an answer, as for `ChatTokenizer`.
         max_new_tokens: The longest answer that an evaluation generates, if it generates any.
         shorten: Whether a long record loses the middle of its prompt before any of its answer.
-        json_answers: Whether an answer may be a JSON object or list.
         separate_answers: Whether the model has an encoder for prompts, and so learns no plain text.
     """
 
@@ -46,10 +45,9 @@ class ExampleEncoder(Encoder):
         *,
         max_new_tokens: int | None = None,
         shorten: bool = False,
-        json_answers: bool = True,
         separate_answers: bool = False,
     ) -> None:
-        self._tokenizer, self._shorten, self._json_answers = tokenizer, shorten, json_answers
+        self._tokenizer, self._shorten = tokenizer, shorten
         self._max_new_tokens = max_new_tokens or 0
         self._options, self._system_prompt = options, system_prompt
         self._pairs = PairTokenizer(tokenizer, options) if separate_answers else None
@@ -58,7 +56,7 @@ class ExampleEncoder(Encoder):
             self.shapes = [shape for shape in self.shapes if "text" not in shape[0]]
 
     def describe(self) -> object:
-        reading = [self._max_new_tokens, self._shorten, self._json_answers]
+        reading = [self._max_new_tokens, self._shorten]
         return ["SFT", self._system_prompt, reading, self._chat.describe()]
 
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
@@ -101,7 +99,7 @@ class ExampleEncoder(Encoder):
         return ""
 
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        example = build_example(values, columns, json_answers=self._json_answers)
+        example = build_example(values, columns, json_answers=not self._options.keeps_old_reading)
         kept = whole = add_system_prompt(example, self._system_prompt)
         if self._shorten:
             limit = self._options.max_length

@@ -90,8 +90,8 @@ def _read_answer(values: Mapping[str, object], role: str, json_answers: bool) ->
         return UnusableRecord("is not text; store the answer as a string of JSON")
     if not json_answers:
         return UnusableRecord(
-            "is not text, and the initial model is imported or older than 0.4.0; store the answer "
-            "as a string of JSON, or start a new training from model.base"
+            "is not text, and the training began before 0.4.0; store the answer as a string of "
+            "JSON, or start a new training"
         )
     return try_record(answer.find_text)
 

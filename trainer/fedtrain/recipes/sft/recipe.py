@@ -15,7 +15,6 @@ from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.sft.answers import AnswerScorer, select_tests
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.encoder_decoder import add_decoder_inputs, check_encoder_decoder
-from fedtrain.recipes.sft.json_answers import has_json_answers, mark_json_answers
 from fedtrain.recipes.sft.logits import (
     compute_logits,
     find_head,
@@ -83,7 +82,6 @@ class SFT(Recipe):
         check_tokenizer(tokenizer)
         self._stops = find_stops(model, tokenizer)
         export_eos(model, tokenizer)
-        mark_json_answers(model)
         if rank is None:
             return model, tokenizer
         rows = None if self._stops or has_encoder else choose_trained_rows(model, tokenizer, tuning)
@@ -118,7 +116,6 @@ class SFT(Recipe):
             self._stops,
             max_new_tokens=self.args.max_new_tokens,
             shorten=self.args.shorten_prompts,
-            json_answers=has_json_answers(self.model),
             separate_answers=self.has_separate_answers,
         )
 

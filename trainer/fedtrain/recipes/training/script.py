@@ -18,10 +18,22 @@ from transformers.utils import logging
 
 import fedtrain
 from fedtrain import compat
-from fedtrain.contract import RECIPES, SCRATCH_ENV, ParticipantTask, Stage, training_folder
+from fedtrain.contract import (
+    MOUNT,
+    RECIPES,
+    ROOT_ENV,
+    SCHEMA_FILE,
+    SCRATCH_ENV,
+    ParticipantTask,
+    Stage,
+    has_old_reading,
+    training_folder,
+)
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, FedtrainError
+from fedtrain.files.tensorfile import read_text
 from fedtrain.participant import devices, seeds
+from fedtrain.participant.global_model import model_errors
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
 from fedtrain.recipes.training.batches import Records
@@ -56,6 +68,8 @@ def run_recipe(kind: type[Recipe], argv: Sequence[str] | None = None) -> None:
 
 def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None:
     task = read_task()
+    # A resident pod outlives its first global model, so this cannot wait until records are read.
+    keeps_old_reading = _keeps_old_reading(task)
     read_parameters = functools.partial(read_tuning, kind.name, lora=args.lora)
     tuning = read_parameters({} if task is None else task.parameters)
     torch.manual_seed(0 if task is None else task.seed)  # for the untrained adapter or head
@@ -96,6 +110,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             one_record_per_patient=args.one_record_per_patient,
             private=reads_privately,
             for_owner=reads_privately or trial_notes.is_trial(),
+            keeps_old_reading=keeps_old_reading,
         )
 
     # The records are read on first use, because the task that makes the initial model has none.
@@ -174,6 +189,14 @@ def _show_first(recipe: Recipe, records: Records) -> None:
         text = f"{text[: _PREVIEW_LENGTH // 2]} ... {text[-_PREVIEW_LENGTH // 2 :]}"
     for line in [title, *(f"  {line}" for line in text.splitlines())]:
         trial_notes.describe_data(line)
+
+
+def _keeps_old_reading(task: ParticipantTask | None) -> bool:
+    if task is None or task.model is None:
+        return False
+    folder = Path(os.environ.get(ROOT_ENV, MOUNT), task.model.path)
+    with model_errors(task.model):
+        return has_old_reading(read_text(folder / SCHEMA_FILE))
 
 
 def _open_cache(task: ParticipantTask | None, temporary: Path) -> Path:
