@@ -17,6 +17,7 @@ from fedtrain.contract.epsilon_format import *
 from fedtrain.contract.history import *
 from fedtrain.contract.hub import *
 from fedtrain.contract.label_counts import *
+from fedtrain.contract.label_scores import *
 from fedtrain.contract.local_only import *
 from fedtrain.contract.log_marks import *
 from fedtrain.contract.patches import *
@@ -30,6 +31,7 @@ from fedtrain.contract.sealing_trust import *
 from fedtrain.contract.strategies import *
 from fedtrain.contract.tasks import *
 from fedtrain.contract.text_counts import *
+from fedtrain.contract.text_encodings import *
 
 VERSION = "0.4.0"
 """Version of fedtrain; the operator and the trainer library are released together."""

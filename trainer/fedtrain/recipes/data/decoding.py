@@ -5,11 +5,14 @@ import re
 from pathlib import Path
 from typing import Any, TextIO
 
+from fedtrain.contract import TEXT_ENCODINGS, normalize_encoding
+from fedtrain.recipes.data.code_pages import NOT_ASCII, name_code_page
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, Location, unreadable_error
 
 WINDOWS = "cp1252"
 BY_VALUE = "utf-8 or cp1252"
 """In place of an encoding: the file is opened as UTF-8, and `decode_value` finishes the job."""
+MULTI_BYTE = ("gb18030", "big5", "big5-hkscs", "shift_jis", "euc-jp", "euc-kr")
 BLOCK = 1 << 16
 BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with
@@ -19,7 +22,7 @@ BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
 )
 UNDECODED = re.compile("[\ud800-\udfff]")
-NOT_ASCII = re.compile(r"[^\x00-\x7f]")
+BETWEEN_WORDS = re.compile(rb"[\0-/]+")  # bytes that no code page uses within a character
 # What other code pages look like when they are read as Windows-1252: whole words of accented
 # letters (Cyrillic, Greek, East Asian), or symbols in a word (Central European, DOS, Mac).
 IMPLAUSIBLE = re.compile(
@@ -42,25 +45,112 @@ def open_text(path: Path, encoding: str, *, private: bool) -> TextIO:
     return path.open(encoding="utf-8" if encoding == BY_VALUE else encoding, errors=errors)
 
 
-def detect_encoding(path: Path, location: Location, *, private: bool) -> str:
-    """Return the encoding of the byte order mark, or else UTF-16, UTF-8 or Windows-1252.
+def choose_encoding(
+    path: Path,
+    location: Location,
+    notes: list[str],
+    *,
+    private: bool,
+    stated: str | None = None,
+    keeps_old_reading: bool = False,
+) -> str:
+    """Return the codec for `open_text`, and add to `notes` what the log should say about it.
 
-    With `private`, only the file's first bytes count, and `BY_VALUE` stands for the last two.
+    A byte order mark comes first, then the `stated` encoding, then the one that is detected.
 
     Raises:
-        DataError: The file is not text, or its encoding is none of these.
+        DataError: The file is not text, or it would be garbled. With `private` or
+            `keeps_old_reading`, the latter is only a warning.
     """
+    if marked := _read_mark(path, location):
+        return marked
+    if stated:
+        encoding, problem = _check_stated(path, normalize_encoding(stated))
+    else:
+        likely = guess_encoding(path)
+        encoding = _detect_encoding(path, location, likely, private=private)
+        problem = describe_foreign(likely) if likely and "utf-16" not in encoding else None
+    if problem and not private and (stated or not keeps_old_reading):
+        raise unreadable_error(location, problem)
+    if problem:
+        notes.insert(0, f"warning: {location} is garbled or skipped, because {problem}")
+    elif encoding == WINDOWS and not stated:
+        notes.append(f"{location} is not Unicode, and is read as Windows-1252")
+    return encoding
+
+
+def describe_foreign(likely: str | None) -> str:
+    """Say that a file needs the setting, with its `likely` value if that is known."""
+    cause = f"probably {likely}" if likely else "neither Unicode nor Windows-1252"
+    return (
+        f"the encoding is {cause}; set recipe.data.encoding{f' to {likely}' if likely else ''} "
+        "(at a site, --encoding), or save the file as UTF-8"
+    )
+
+
+def guess_encoding(path: Path) -> str | None:
+    """Name the likely encoding of a text file that is neither Unicode nor Windows-1252.
+
+    Returns a key of `CODE_PAGES`, which suits `recipe.data.encoding`, or None if none fits. The
+    result depends on the records, so with a privacy budget it is only for their owner.
+    """
+    words = _sample_words(path)
+    characters = NOT_ASCII.findall(b" ".join(words).decode(errors="surrogateescape"))
+    # UTF-8 with a few damaged records has far fewer invalid bytes than any code page.
+    if len(UNDECODED.findall("".join(characters))) * 3 <= len(characters):
+        return None
+    return name_code_page(words)
+
+
+def _sample_words(path: Path) -> set[bytes]:
+    """The first different words with bytes outside ASCII, or none after a byte order mark."""
+    words, size = set[bytes](), 0
     with path.open("rb") as file:
-        start = file.read(4096)
-    for mark, encoding in BYTE_ORDER_MARKS:
-        if start.startswith(mark):
-            return encoding
+        if file.peek(4).startswith(tuple(mark for mark, _ in BYTE_ORDER_MARKS)):
+            return words
+        while size < 4 * BLOCK and (block := file.read(BLOCK) + file.readline(BLOCK)):
+            if not block.isascii():
+                found = [word for word in BETWEEN_WORDS.split(block) if not word.isascii()]
+                words.update(found)
+                size += sum(map(len, found))
+    return words
+
+
+def _check_stated(path: Path, name: str) -> tuple[str, str | None]:
+    """The codec of an encoding, and why it is wrong if the file is UTF-8."""
+    codec = TEXT_ENCODINGS[name]
+    if name.startswith("utf"):
+        return codec, None
+    text = b" ".join(_sample_words(path)).decode(errors="replace")
+    # Of Chinese characters, one in seven is valid UTF-8 by chance.
+    needed = 4 if name in MULTI_BYTE else 1
+    if text.count("\ufffd") > len(text) // 1000 or len(set(NOT_ASCII.findall(text))) < needed:
+        return codec, None
+    remedy = "set recipe.data.encoding to utf-8, or save the file with a byte order mark"
+    return codec, f"the file is UTF-8, not {name}; {remedy}"
+
+
+def _read_mark(path: Path, location: Location) -> str | None:
+    """The encoding of the byte order mark, if there is one; raises if the file is not text."""
+    with path.open("rb") as file:
+        start = file.read(8)
     if start.startswith((b"PK\x03\x04", b"PAR1\x15", b"\xd0\xcf\x11\xe0", b"\x1f\x8b", b"%PDF-")):
         raise unreadable_error(
             location, "the file is not text; give it the extension of its format"
         )
-    if private:
-        start = start[:4]
+    return next((encoding for mark, encoding in BYTE_ORDER_MARKS if start.startswith(mark)), None)
+
+
+def _detect_encoding(path: Path, location: Location, likely: str | None, *, private: bool) -> str:
+    """Return UTF-16, UTF-8 or Windows-1252 for a file without a byte order mark.
+
+    With `private`, only the file's first bytes count, and `BY_VALUE` stands for the last two.
+
+    Raises:
+        DataError: The encoding is none of these; the message names the `likely` one.
+    """
+    with path.open("rb") as file:
+        start = file.read(4 if private else 4096)
     even, odd = start[::2].count(0), start[1::2].count(0)
     if max(even, odd) > len(start) / 8:
         return "utf-16-le" if odd > even else "utf-16-be"
@@ -74,9 +164,7 @@ def detect_encoding(path: Path, location: Location, *, private: bool) -> str:
         return "utf-8"
     foreign, implausible, line = _count(path, WINDOWS, IMPLAUSIBLE)
     if implausible * 20 > foreign:
-        raise unreadable_error(
-            location.at(line), "the encoding is neither Unicode nor Windows-1252; save it as UTF-8"
-        )
+        raise unreadable_error(location.at(line), describe_foreign(likely))
     return WINDOWS
 
 

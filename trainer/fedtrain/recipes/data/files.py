@@ -4,13 +4,15 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 
+from fedtrain.contract import TEXT_ENCODINGS
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import csv_files, json_files, parquet_excel
+from fedtrain.recipes.data.code_pages import CODE_PAGES
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import (
     BY_VALUE,
-    WINDOWS,
-    detect_encoding,
+    choose_encoding,
+    describe_foreign,
     open_text,
 )
 from fedtrain.recipes.data.record_types import (
@@ -85,9 +87,19 @@ def _walk(path: Path) -> Iterator[Path]:
 
 
 def read_file(
-    folder: Path, name: str, columns: Columns, notes: list[str], *, private: bool
+    folder: Path,
+    name: str,
+    columns: Columns,
+    notes: list[str],
+    *,
+    private: bool,
+    encoding: str | None = None,
+    keeps_old_reading: bool = False,
 ) -> Iterator[Record]:
-    """Yield the records of a file, and add to `notes` what the log should say about it."""
+    """Yield the records of a file, and add to `notes` what the log should say about it.
+
+    The last three arguments are those of `DataOptions`.
+    """
     path, location = folder / name, Location(name)
     extension = path.suffix.lower()
     if extension == ".parquet":
@@ -97,21 +109,42 @@ def read_file(
         yield from parquet_excel.read_workbook(path, columns, location, notes, private=private)
         return
     try:
-        encoding = detect_encoding(path, location, private=private)
+        codec = choose_encoding(
+            path,
+            location,
+            notes,
+            private=private,
+            stated=encoding,
+            keeps_old_reading=keeps_old_reading,
+        )
     except DataError:
         if not private or extension not in TEXT:
             raise
         yield Record(location, DamagedRecord("the file is not text"))  # one person's document
         return
-    if encoding == WINDOWS:
-        notes.append(f"{name} is not Unicode, and is read as Windows-1252")
-    records = _read_text_file(path, encoding, columns, location, notes, private=private)
+    records = _read_text_file(path, codec, columns, location, notes, private=private)
     try:
-        yield from _decode_values(records, notes) if encoding == BY_VALUE else records
+        yield from _decode_values(records, notes) if codec == BY_VALUE else records
     except UnicodeError:
         raise unreadable_error(
-            location, f"the file is not valid {encoding}; save it as UTF-8"
+            location, f"the file is not valid {codec}; save it as UTF-8"
         ) from None
+    except DataError as error:
+        if error.reason == "ColumnMissing" and extension not in JSON:
+            _check_header_encoding(path, codec, columns, location, private=private)
+        raise
+
+
+def _check_header_encoding(
+    path: Path, codec: str, columns: Columns, location: Location, *, private: bool
+) -> None:
+    """Raise if a table has its header in another encoding than `codec`."""
+    if csv_files.find_dialect(path, codec, columns, private=private):
+        return
+    for name in reversed(CODE_PAGES):
+        if found := csv_files.find_dialect(path, TEXT_ENCODINGS[name], columns, private=private):
+            _, (line, _) = found
+            raise unreadable_error(location.at(line), describe_foreign(name))
 
 
 def _read_text_file(

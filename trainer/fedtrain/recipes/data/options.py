@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from fedtrain.contract import normalize_encoding
 from fedtrain.errors import ContractError
 
 
@@ -58,6 +59,11 @@ class DataOptions:
             return "recipe.data.holdOut: set either holdOut or testFiles"
         if self.max_length < 2:
             return f"recipe.maxLength: {self.max_length} is too short; use e.g. 1024"
+        if self.encoding is not None:
+            try:
+                normalize_encoding(self.encoding)
+            except ValueError as error:
+                return f"recipe.data.encoding: {error}"
         if self.private and "patient" not in self.columns and not self.one_record_per_patient:
             return (
                 "a privacy budget protects people; name the column with their ids in "

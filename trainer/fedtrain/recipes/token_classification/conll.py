@@ -15,9 +15,8 @@ from fedtrain.recipes.data.column_report import MAX_NAMES
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.decoding import (
     BY_VALUE,
-    WINDOWS,
+    choose_encoding,
     decode_value,
-    detect_encoding,
     open_text,
     read_line,
 )
@@ -55,11 +54,10 @@ def open_conll(
     options: DataOptions,
 ) -> Iterator[Record] | None:
     """Return the sentences of a file, or None if it is not CoNLL."""
-    if (found := _find_format(path, columns, location, is_tag, private=options.private)) is None:
+    if (found := _find_format(path, columns, location, is_tag, options)) is None:
         return None
-    encoding, header = found
-    if encoding == WINDOWS:
-        notes.append(f"{location.file} is not Unicode, and is read as Windows-1252")
+    encoding, header, remarks = found
+    notes[:0] = remarks
 
     def read() -> Iterator[Sentence]:
         lines = _read_lines(path, encoding, location, private=options.private)
@@ -68,9 +66,11 @@ def open_conll(
     return assign_people(read, location.file, notes, options)
 
 
-def lacks_person_column(path: Path, columns: Columns, is_tag: Callable[[str], bool]) -> bool:
+def lacks_person_column(
+    path: Path, columns: Columns, is_tag: Callable[[str], bool], options: DataOptions
+) -> bool:
     """Whether the top of a file shows CoNLL without a column for the person."""
-    found = _find_format(path, columns, Location(path.name), is_tag, private=True)
+    found = _find_format(path, columns, Location(path.name), is_tag, options)
     return found is not None and (found[1] is None or found[1].patient is None)
 
 
@@ -79,20 +79,26 @@ def _find_format(
     columns: Columns,
     location: Location,
     is_tag: Callable[[str], bool],
-    *,
-    private: bool,
-) -> tuple[str, Header | None] | None:
-    """The encoding and the header of a CoNLL file, or None for any other file."""
-    extension = path.suffix.lower()
+    options: DataOptions,
+) -> tuple[str, Header | None, list[str]] | None:
+    """The encoding, the header and the notes of a CoNLL file, or None for any other file."""
+    extension, private, notes = path.suffix.lower(), options.private, list[str]()
     if extension not in (*EXTENSIONS, *SHARED_EXTENSIONS):
         return None
-    encoding = detect_encoding(path, location, private=private)
+    encoding = choose_encoding(
+        path,
+        location,
+        notes,
+        private=private,
+        stated=options.encoding,
+        keeps_old_reading=options.keeps_old_reading,
+    )
     layout = find_layout(_read_lines(path, encoding, location, private=private), columns, is_tag)
     if layout is False and extension in EXTENSIONS:
         raise unreadable_error(location, "the file is a table; name it .csv or .tsv")
     if layout is False or (layout is True and extension == ".csv"):
         return None
-    return encoding, layout if isinstance(layout, Header) else None
+    return encoding, layout if isinstance(layout, Header) else None, notes
 
 
 def _read_lines(path: Path, encoding: str, location: Location, *, private: bool) -> Iterator[str]:

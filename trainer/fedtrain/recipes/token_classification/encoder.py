@@ -14,6 +14,7 @@ from fedtrain.recipes.data.encoding import (
     Row,
     Tokenizer,
     describe_tokenizer,
+    find_unknown_token,
 )
 from fedtrain.recipes.data.lists import read_words
 from fedtrain.recipes.data.options import DataOptions
@@ -50,6 +51,7 @@ class TagEncoder(Encoder):
         *((("text", name), ()) for name in SPAN_COLUMNS),
     )
     extensions = conll.EXTENSIONS
+    has_entities = True
 
     def __init__(
         self,
@@ -61,6 +63,10 @@ class TagEncoder(Encoder):
         self._tokenizer, self._options, self._kinds = tokenizer, options, kinds
         self._call = choose_call(tokenizer, options.max_length)
         self._classes = {meaning: number for number, meaning in enumerate(classes)}
+        self.label_names, self.unknown_token = kinds.labels, find_unknown_token(tokenizer)
+
+    def find_label(self, word: str) -> int | None:
+        return self._kinds.find_kind(word)
 
     def describe(self) -> object:
         call, tokenizer = dataclasses.asdict(self._call), describe_tokenizer(self._tokenizer)
@@ -80,7 +86,7 @@ class TagEncoder(Encoder):
 
     def has_sentences(self, path: Path) -> bool:
         columns = Columns(self._options.columns, self.shapes)
-        return conll.lacks_person_column(path, columns, self._kinds.is_tag)
+        return conll.lacks_person_column(path, columns, self._kinds.is_tag, self._options)
 
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
         return flatten_task(record, self._options.columns.get("spans", "spans"))
@@ -113,6 +119,7 @@ class TagEncoder(Encoder):
             rows=[self._label(window, entities) for window in windows],
             key=tagged.text,
             content=[tagged.text, str([tuple(entity) for entity in tagged.entities])],
+            labels=[entity.kind for entity in entities],
             extra=_pack([entities, *(window.words for window in windows)]),
             remarks=(SPLIT_WORD,) if has_split_word(windows, entities) else (),
         )
