@@ -66,6 +66,12 @@ class Privacy(Model):
             message="is only for shared noise; set noise: Shared, or remove it and set the batch "
             "size in the recipe or script",
         ),
+        Rule(
+            field="rehearsal",
+            cel="!has(self.rehearsal) || (has(self.noise) && self.noise == 'Shared')",
+            check=lambda privacy: privacy.rehearsal is None or privacy.noise == "Shared",
+            message="is only for shared noise; set noise: Shared, or remove it",
+        ),
     )
 
     budget: Budget | None = None
@@ -77,6 +83,11 @@ class Privacy(Model):
     sample_rate: Annotated[float, Field(gt=0, le=1, allow_inf_nan=False)] | None = None
     """With shared noise, the probability with which a round draws each person. Default: 0.25, or
     0.5 with recipe.freezeBase."""
+
+    rehearsal: bool | None = None
+    """Whether this only rehearses shared noise, with throwaway keys that one person has made for
+    all participants, as `fedtrain init --epsilon` does. The noise is real, but the model has no
+    guarantee, and no site can take part."""
 
     roster: Fingerprint | None = None
     """Fingerprint of the roster (all participants' public keys), as `fedtrain keys roster` prints

@@ -181,6 +181,14 @@ PARTICIPANT_RULE = Rule(
 
 RULES = (
     Rule(
+        field="privacy.rehearsal",
+        cel="!has(self.privacy) || !has(self.privacy.rehearsal) || !self.privacy.rehearsal || "
+        f"!({_HAS_SITE})",
+        check=lambda spec: not (spec.is_rehearsal and _has_site(spec)),
+        message="a rehearsal's keys protect nobody, so no site can take part; have each "
+        "participant run `fedtrain keys make`, set their roster, and remove rehearsal",
+    ),
+    Rule(
         field="quorum.deadline",
         cel=f"has(self.quorum.deadline) || !({_HAS_SITE})",
         check=lambda spec: spec.quorum.deadline is not None or not _has_site(spec),

@@ -626,6 +626,10 @@ class TrainingSpec(Model):
         return self.privacy.roster if self.privacy else None
 
     @property
+    def is_rehearsal(self) -> bool:
+        return bool(self.privacy and self.privacy.rehearsal)
+
+    @property
     def key_holders(self) -> list[str]:
         """The participants that open the sums of sealed updates, if there are any."""
         return (self.privacy.key_holders if self.privacy else None) or []

@@ -1,7 +1,8 @@
 """Decides which epsilon applies to a training's model, and whom its sealing relies on.
 
 A budget's epsilon does not hold for a model that was earlier trained without noise. With shared
-noise, it also does not hold against a coordinator that has too many keys.
+noise, it also does not hold against a coordinator that has too many keys, or in a rehearsal, where
+one person has made them all.
 """
 
 import functools
@@ -19,6 +20,10 @@ from fedtrain.privacy import shares, totals
 VOID = (
     "The model as a whole has no guarantee, because an earlier training of it had no differential "
     "privacy."
+)
+REHEARSED = (
+    "This is a rehearsal with throwaway keys, so it shows what the noise costs, but its model has "
+    "no privacy guarantee."
 )
 CONTINUED = (
     "Epsilon covers this training only. For a person who was also in the model's earlier "
@@ -50,23 +55,27 @@ class Guarantee:
             infinite, and `cause` says why.
         is_void: Whether an earlier training of the model had no noise.
         is_continued: Whether the model had an earlier training at all.
+        is_rehearsal: Whether the keys are throwaway ones, which leaves nothing else to say.
     """
 
     against_coordinator: float | None = None
     cause: str = ""
     is_void: bool = False
     is_continued: bool = False
+    is_rehearsal: bool = False
 
     @property
     def epsilon(self) -> float | None:
         """The epsilon that holds instead of the budget's, or None if that one does."""
-        return math.inf if self.is_void else self.against_coordinator
+        return math.inf if self.is_void or self.is_rehearsal else self.against_coordinator
 
     @property
     def caveat(self) -> str:
         """The same in a few words, to stand beside an epsilon."""
         if self.epsilon is None:
             return ""
+        if self.is_rehearsal:
+            return "no guarantee in a rehearsal"
         if self.is_void:
             return "no guarantee for the model"
         bound = contract.format_epsilon(self.epsilon) if self.epsilon < math.inf else "no bound"
@@ -77,6 +86,8 @@ class Guarantee:
 
     def explain(self) -> list[str]:
         """A sentence or two for each thing that qualifies the epsilon."""
+        if self.is_rehearsal:
+            return [REHEARSED]
         earlier = [VOID] if self.is_void else [CONTINUED] if self.is_continued else []
         if self.against_coordinator is None:
             return earlier
@@ -84,6 +95,8 @@ class Guarantee:
 
     def qualify_record(self, privacy: str) -> str:
         """Complete a model card's statement, which is about one training only."""
+        if self.is_rehearsal:
+            return contract.REHEARSAL
         if self.against_coordinator is None:
             return privacy
         return f"{privacy}; but {self._describe_hosting()}"
@@ -156,6 +169,8 @@ def judge_training(training: Training) -> Guarantee:
 def judge_spec(spec: TrainingSpec, status: TrainingStatus) -> Guarantee:
     if spec.budget is None:
         return Guarantee()
+    if spec.is_rehearsal:
+        return Guarantee(is_rehearsal=True)
     known, steps = status.guarantee or GuaranteeStatus(), None
     if spec.shares_noise and not spec.only_evaluates:
         steps = SharedSteps(

@@ -16,7 +16,14 @@ from fedtrain.aggregation.storage import prune
 from fedtrain.aggregation.validate import verdicts
 from fedtrain.aggregation.validate.acceptance import check_quorum
 from fedtrain.common.job_log import Stopwatch, log, peak_memory
-from fedtrain.contract import BUDGET_KEYS, MANIFEST_FILE, SHARED_NOISE_KEY, AggregateTask, Message
+from fedtrain.contract import (
+    BUDGET_KEYS,
+    MANIFEST_FILE,
+    REHEARSAL_KEY,
+    SHARED_NOISE_KEY,
+    AggregateTask,
+    Message,
+)
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import read_receipt
 
@@ -77,7 +84,7 @@ def _build_message(
     task: AggregateTask, root: Path, manifest: Manifest, stopwatch: Stopwatch
 ) -> Message:
     volume = os.statvfs(root)
-    settings = {*BUDGET_KEYS.values(), SHARED_NOISE_KEY}
+    settings = {*BUDGET_KEYS.values(), SHARED_NOISE_KEY, REHEARSAL_KEY}
     measured = {
         "seconds": round(stopwatch.seconds, 3),
         "peakMemory": peak_memory(),

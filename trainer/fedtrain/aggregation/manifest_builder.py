@@ -7,7 +7,14 @@ from typing import Any, Self
 
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
-from fedtrain.contract import BUDGET_KEYS, SHARED_NOISE_KEY, AggregateTask, Patch, join_digest
+from fedtrain.contract import (
+    BUDGET_KEYS,
+    REHEARSAL_KEY,
+    SHARED_NOISE_KEY,
+    AggregateTask,
+    Patch,
+    join_digest,
+)
 from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
 
@@ -83,6 +90,8 @@ def _round_measurements(result: RoundResult) -> dict[str, float]:
 
 def _record_budget(task: AggregateTask) -> dict[str, float]:
     """The budget, so that a copy of the model can state it without its training."""
+    if task.shared_noise and task.shared_noise.get("rehearsal"):
+        return {REHEARSAL_KEY: 1}  # without the budget, which earlier versions would promise
     budget: Mapping[str, Any] | None = task.budget
     known = {} if budget is None else {key: budget[field] for field, key in BUDGET_KEYS.items()}
     return known | ({SHARED_NOISE_KEY: task.shared_noise["rate"]} if task.shared_noise else {})

@@ -18,6 +18,10 @@ BUDGET_KEYS = {"epsilon": "budgetEpsilon", "delta": "budgetDelta"}
 """A field of the budget → its name in a manifest's `measured`."""
 SHARED_NOISE_KEY = "sharedNoiseRate"
 """The name of the sampling rate in the `measured` of a manifest with shared noise."""
+REHEARSAL_KEY = "rehearsal"
+"""A name in the `measured` of a manifest whose noise and masks came from throwaway keys."""
+REHEARSAL = "not guaranteed: a rehearsal of shared noise, with throwaway keys"
+"""The statement about privacy by which a model's history shows a rehearsal."""
 FINE_TUNED_KEY = "fineTuned"
 """The only name in the `measured` of a model that one participant has fine-tuned, without noise."""
 SHARED_NOISE_CONDITION = "with shared noise, so it needs one honest key holder"
@@ -51,7 +55,7 @@ class TrainingRecord:
 
 def is_without_noise(privacy: str | None, rounds: int) -> bool:
     """Whether a training voids its model's later guarantees, which a mere evaluation does not."""
-    return privacy == NO_PRIVACY and rounds > 0
+    return privacy in (NO_PRIVACY, REHEARSAL) and rounds > 0
 
 
 def describe_budget(budget: Mapping[str, Any] | None, *, shares_noise: bool = False) -> str:
@@ -128,6 +132,8 @@ def _describe_privacy(manifest: Mapping[str, Any]) -> str | None:
         measured = manifest.get("measured", {})
         if FINE_TUNED_KEY in measured:
             return NO_PRIVACY
+        if REHEARSAL_KEY in measured:
+            return REHEARSAL
         if BUDGET_KEYS["epsilon"] in measured:
             budget = {field: measured[key] for field, key in BUDGET_KEYS.items()}
             return describe_budget(budget, shares_noise=SHARED_NOISE_KEY in measured)

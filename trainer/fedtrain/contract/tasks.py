@@ -55,9 +55,11 @@ class BudgetSettings(TypedDict):
 
 class SharedNoiseSettings(TypedDict):
     """A round is one step of DP-SGD that draws each person with probability `rate`, and the
-    participants share its noise; see `fedtrain.privacy.shares`."""
+    participants share its noise; see `fedtrain.privacy.shares`. Only the aggregator of a rehearsal
+    gets `rehearsal`, which it records in the model."""
 
     rate: float
+    rehearsal: NotRequired[bool]
 
 
 class SealingSettings(TypedDict, total=False):

@@ -4,10 +4,14 @@ A participant's key has a part for signatures and a part for encryption. The par
 updates with Ed25519. Other participants encrypt secrets for this participant with HPKE (RFC 9180),
 whose key exchange combines ML-KEM-768 and X25519. So a secret stays secret if only one of
 ML-KEM-768 and X25519 is broken, even by a quantum computer.
+
+A throwaway key for a rehearsal derives its X25519 part from its public Ed25519 part. Anybody can
+therefore recognize it in any roster and under any name, while ML-KEM still keeps its secrets.
 """
 
 import base64
 import binascii
+import hashlib
 from dataclasses import dataclass
 from typing import Self
 
@@ -53,6 +57,12 @@ class PublicKey:
     def base64(self) -> str:
         return base64.b64encode(self.data).decode()
 
+    @property
+    def is_rehearsal(self) -> bool:
+        """Whether this is a throwaway key, which no real training should use."""
+        marked = _derive_rehearsal_part(self.data[:32])
+        return marked.public_key().public_bytes_raw() == self.data[32:64]
+
     def has_signed(self, signature: str, statement: bytes) -> bool:
         """Whether the owner of this key has signed the statement."""
         try:
@@ -79,9 +89,11 @@ class SecretKey:
     data: bytes
 
     @classmethod
-    def generate(cls, name: str) -> Self:
-        """Make a new secret key for the participant `name`."""
+    def generate(cls, name: str, *, rehearsal: bool = False) -> Self:
+        """Make a new secret key for the participant `name`, or a throwaway one."""
         parts = Ed25519PrivateKey.generate(), X25519PrivateKey.generate()
+        if rehearsal:
+            parts = parts[0], _derive_rehearsal_part(parts[0].public_key().public_bytes_raw())
         exchange = MLKEM768PrivateKey.generate()
         return cls(name, b"".join(part.private_bytes_raw() for part in (*parts, exchange)))
 
@@ -121,6 +133,11 @@ class SecretKey:
             MLKEM768PrivateKey.from_seed_bytes(self.data[64:]),
             X25519PrivateKey.from_private_bytes(self.data[32:64]),
         )
+
+
+def _derive_rehearsal_part(signing: bytes) -> X25519PrivateKey:
+    seed = hashlib.sha256(b"fedtrain rehearsal " + signing).digest()
+    return X25519PrivateKey.from_private_bytes(seed)
 
 
 def _parse_line(text: str, word: str, size: int) -> tuple[str, bytes]:

@@ -133,6 +133,11 @@ class Roster:
         """Whether the signature of an update must cover the participant's task."""
         return self.version >= 2
 
+    @property
+    def is_rehearsal(self) -> bool:
+        """Whether any member has a throwaway key from `fedtrain init`."""
+        return any(PublicKey.from_base64(*entry).is_rehearsal for entry in self.keys.items())
+
     def _document(self) -> dict[str, Any]:
         document = asdict(self)
         if self.colluders is None:

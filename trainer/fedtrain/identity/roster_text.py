@@ -30,6 +30,8 @@ _TOTALS = (
 
 def describe_roster(roster: Roster) -> Iterator[str]:
     """The lines that an owner reads before accepting the roster."""
+    if roster.is_rehearsal:
+        yield "WARNING: This roster has throwaway keys from a rehearsal, so it protects nobody."
     if roster.holders:
         yield f"{len(roster.holders)} key holders: {', '.join(roster.holders)}"
         yield judge_sealing(roster.holders).explain()

@@ -1,12 +1,12 @@
-"""Lets a trial run a task with shared noise before the site has an identity for it.
+"""Makes up identities for shared noise, in a site's trial and in a rehearsal.
 
-A share of the noise never leaves a process without masks, so such a task needs a roster. This one
-is made up, and nobody keeps its holders' secret keys, so its update can never be opened.
+A share of the noise never leaves a process without masks, so such a task needs a roster. Nobody
+keeps the secret keys of a trial's holders, so its update can never be opened.
 """
 
 import contextlib
 import tempfile
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +14,15 @@ from fedtrain.contract import IDENTITY_ENV, TASK_ENV, ParticipantTask, SealingSe
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+
+
+def write_rehearsal_identities(names: Sequence[str], folder: Path) -> Roster:
+    """Write throwaway identities to `folder`/NAME. The first two names are the key holders."""
+    keys = [SecretKey.generate(name, rehearsal=True) for name in names]
+    roster = Roster.from_keys((key.public for key in keys), names[:2], len(keys), colluders=1)
+    for key in keys:
+        write_identity(ParticipantIdentity(key, roster), folder / key.name)
+    return roster
 
 
 @contextlib.contextmanager

@@ -46,6 +46,8 @@ def _describe_budget(training: Training) -> Cell:
     spec = training.spec
     if spec.budget is None:
         return _none("Nothing limits what the updates or the model reveal about a person.")
+    if spec.is_rehearsal:
+        return _none(f"The noise is that of epsilon {spec.budget.epsilon:.15g}, as a rehearsal.")
     limits = "The budget covers this training only: not what the initial model was trained on"
     if spec.evaluator is not None:
         limits += ", nor the evaluator's scores"

@@ -74,6 +74,26 @@ OF_SHARED_NOISE = (
         (_TWO_HOLDERS,),
     ),
     Mistake(
+        "a rehearsal of local noise",
+        SHARED | {"privacy": {"budget": BUDGET, "rehearsal": True}},
+        ("spec.privacy.rehearsal: is only for shared noise; set noise: Shared, or remove it",),
+    ),
+    Mistake(
+        "a rehearsal with a site",
+        SHARED
+        | {
+            "privacy": PRIVACY | {"rehearsal": True},
+            "participants": [*SHARED["participants"][:3], {"name": "west", "site": "west"}],
+            "quorum": {"minimum": 4, "deadline": "1h"},
+            "exchange": {"claimName": "fedtrain-sites"},
+        },
+        (
+            "spec.privacy.rehearsal: a rehearsal's keys protect nobody, so no site can take part; "
+            "have each participant run `fedtrain keys make`, set their roster, and remove "
+            "rehearsal",
+        ),
+    ),
+    Mistake(
         "a sample rate with local noise",
         SHARED | {"privacy": {"budget": BUDGET, "sampleRate": 0.1}},
         (
