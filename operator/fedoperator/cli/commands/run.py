@@ -37,7 +37,10 @@ GPUs that this command hands out, or set it to nothing to use the CPU.
 
 Other pod settings, such as images, memory and volumes, are ignored. Map each data claim to a
 directory with --claim; scripts find it with fedtrain.data_dir() or $DATA. Environment variables
-that refer to a Secret or ConfigMap are read from your shell."""
+that refer to a Secret or ConfigMap are read from your shell.
+
+If FILE has the annotation fedtrain.dev/local-folders: "true", as after `fedtrain init`, a claim
+without --claim is data/NAME beside FILE, and a rehearsal's identities are in rehearsal-keys/."""
 
 EXIT_CODES = {0: "succeeded", 1: "failed, or invalid input", 3: "suspended or blocked"}
 

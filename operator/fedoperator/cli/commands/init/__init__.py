@@ -1,0 +1,150 @@
+"""`fedtrain init FILE`: turn one file into a manifest and the folders of several participants."""
+
+import argparse
+import math
+import re
+from pathlib import Path
+
+from fedoperator.cli import parsing
+from fedtrain.contract import normalize_encoding
+from fedtrain.contract.splitting import MAX_PARTICIPANTS
+
+DESCRIPTION = """\
+Split one file among several participants, and write a federation.yaml that trains on it, to find
+out whether federating is worth it:
+
+  fedtrain init tickets.csv --text Message --label Queue --split-by branch
+  fedtrain run federation.yaml --out out
+  fedtrain predict out new.csv > routed.csv
+
+The columns choose the recipe: --text and --label classify, --prompt and --completion generate
+text, and --text and --spans find entities. A CoNLL file needs no flag, and neither do columns with
+the usual names. Each participant gets data/NAME/, with about a fifth of its records for testing.
+Nothing is overwritten."""
+
+EPILOG = f"""\
+A person's records stay on one side of the test split, and without --split-by at one participant.
+So do a CoNLL document and, if there are no people, the copies of a text. A person with records at
+two branches keeps them at both. Records that cannot be used are left out and counted.
+
+The file is streamed, but each person or distinct text takes about 150 bytes of memory, and an Excel
+file's strings are loaded at once. There can be up to {MAX_PARTICIPANTS} participants."""
+
+COLUMNS = {
+    "text": "column with the text to classify or tag",
+    "label": "column with its label, or its labels",
+    "prompt": "column with the question",
+    "completion": "column with the answer to learn",
+    "spans": "column with the start, end and label of each entity in --text",
+    "tokens": "column with the words to tag",
+    "tags": "column with the tags of --tokens",
+}
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
+        commands,
+        "init",
+        help="set up a training from one file",
+        description=DESCRIPTION,
+        epilog=EPILOG,
+    )
+    add = parser.add_argument
+    add("file", metavar="FILE", type=Path, help="a table, JSON, or CoNLL")
+    for role, text in COLUMNS.items():
+        add(f"--{role}", metavar="COLUMN", help=text)
+    splitting = parser.add_mutually_exclusive_group()
+    splitting.add_argument(
+        "--split-by", metavar="COLUMN", help="make a participant of each value in this column"
+    )
+    splitting.add_argument(
+        "--participants",
+        metavar="N",
+        type=_parse_participants,
+        default=3,
+        help="deal the records out to N participants (default: %(default)s)",
+    )
+    add(
+        "--test",
+        metavar="FILE",
+        type=Path,
+        action="append",
+        default=[],
+        help="test on this file instead of a fifth of the records; may be repeated",
+    )
+    add(
+        "--labels",
+        metavar="A,B",
+        action="append",
+        default=[],
+        help="the labels to learn, separated by commas, or one in each of several --labels; "
+        "records with others are left out (default: all in the data)",
+    )
+    add(
+        "--multi-label",
+        action="store_true",
+        help="a record may have several labels (default: if one lists labels that others have)",
+    )
+    people = parser.add_mutually_exclusive_group()
+    people.add_argument("--person", metavar="COLUMN", help="column with the ID of each person")
+    people.add_argument(
+        "--one-record-each", action="store_true", help="state that nobody has two records"
+    )
+    add(
+        "--epsilon",
+        type=_parse_epsilon,
+        help="rehearse shared noise with this budget and throwaway keys, which gives no guarantee; "
+        "needs --person or --one-record-each",
+    )
+    add(
+        "--model",
+        help="base model on the Hugging Face Hub, or its folder (default: a small one that reads "
+        "the data's language)",
+    )
+    add("--rounds", metavar="N", type=parsing.parse_count, help="default: chosen for the data")
+    add(
+        "--steps",
+        metavar="N",
+        type=parsing.parse_count,
+        help="steps of each participant in a round, for a short run (default: chosen for the data)",
+    )
+    add("--encoding", type=_parse_encoding, help="such as gb18030 (default: recognized)")
+    add("--name", type=parsing.parse_name, help="the training's name (default: that of FILE)")
+    add(
+        "--out",
+        metavar="DIR",
+        type=Path,
+        default=Path(),
+        help="directory to write to (default: the current one)",
+    )
+    parser.set_defaults(act=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    from fedoperator.cli.commands.init import project
+
+    named = {role: getattr(options, role) for role in COLUMNS} | {"patient": options.person}
+    return project.create(options, {role: n for role, n in named.items() if n is not None})
+
+
+def _parse_participants(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,3}", text) or not 2 <= int(text) <= MAX_PARTICIPANTS:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number from 2 to {MAX_PARTICIPANTS}")
+    return int(text)
+
+
+def _parse_epsilon(text: str) -> float:
+    try:
+        epsilon = float(text)
+    except ValueError:
+        epsilon = math.nan
+    if not 0 < epsilon <= 100:
+        raise argparse.ArgumentTypeError(f"{text!r} is not above 0 and at most 100; use e.g. 3")
+    return epsilon
+
+
+def _parse_encoding(text: str) -> str:
+    try:
+        return normalize_encoding(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None

@@ -1,0 +1,218 @@
+"""Chooses the base model and the settings of a new manifest, and writes it with comments."""
+
+import argparse
+import json
+import os
+import re
+import textwrap
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from fedoperator.api import API_VERSION
+from fedoperator.api.base import NAME_LIMIT
+from fedoperator.api.training import KIND
+from fedoperator.cli.commands.init.tuning import choose_tuning
+from fedoperator.common import escape
+from fedoperator.local.project_folders import ANNOTATION
+from fedtrain.contract import splitting
+from fedtrain.contract.splitting import SplitResult
+
+ENCODERS = {
+    True: "sentence-transformers/all-MiniLM-L6-v2",
+    False: "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2",
+}
+GENERATORS = {True: "HuggingFaceTB/SmolLM2-135M-Instruct", False: "Qwen/Qwen2.5-0.5B-Instruct"}
+"""The base models, by whether the data is English."""
+MOST_RESIDENT = 8
+"""More participants take turns, because each resident one keeps about a gigabyte of memory."""
+
+_COMMENTS = {
+    "metadata.annotations": "where `fedtrain run` finds the data",
+    "spec.pods": "keep workers running between rounds",
+    "spec.recipe.labels": "all members of a training see this list",
+    "spec.recipe.freezeBase": "train only a head",
+    "spec.recipe.maxNewTokens": "the longest answer that is generated",
+    "spec.recipe.data.files": f"in {splitting.DATA_FOLDER}/NAME",
+    "spec.adapters": "LoRA; leave out to train all weights",
+    "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
+    "spec.privacy.keyHolders": "both must help to open a round's sum",
+    "spec.evaluation": "compare with the base model, and with training alone",
+    "spec.exchange": "only a cluster needs this",
+}
+_BLOCKS = {"metadata", "spec", "spec.model", "spec.recipe", "spec.recipe.data", "spec.privacy"}
+_ORDER = (
+    *("rounds", "pods", "model", "recipe", "adapters", "privacy", "strategy", "quorum"),
+    *("evaluation", "participants", "exchange"),
+)
+_WIDTH, _COMMENT_COLUMN = 100, 42
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """What the flags and the data decide. `model_folder` is set if `model` is a local folder."""
+
+    name: str
+    model: str
+    model_folder: Path | None
+    is_model_given: bool
+    epsilon: float | None
+    one_record_each: bool
+    tuning: dict[str, Any]
+
+
+def choose(options: argparse.Namespace, result: SplitResult) -> Choices:
+    records = [share.train for share in result.shares]
+    tuning = choose_tuning(result.recipe, records, len(result.labels), options.epsilon)
+    if options.rounds:
+        tuning = _merge(tuning, {"rounds": options.rounds, "evaluation": {"every": options.rounds}})
+    if options.steps:
+        kept = {key: value for key, value in tuning.get("recipe", {}).items() if key != "epochs"}
+        tuning = tuning | {"recipe": kept | {"steps": options.steps}}
+    stem = "-".join(re.findall("[a-z][a-z0-9]*", options.file.stem.lower()))
+    default = (GENERATORS if result.recipe == "SFT" else ENCODERS)[result.is_english]
+    is_folder = options.model is not None and os.path.isdir(options.model)
+    return Choices(
+        name=options.name or stem[:NAME_LIMIT].rstrip("-") or "training",
+        model=options.model or default,
+        model_folder=Path(options.model).resolve() if is_folder else None,
+        is_model_given=bool(options.model),
+        epsilon=options.epsilon,
+        one_record_each=options.one_record_each,
+        tuning=tuning,
+    )
+
+
+def render(result: SplitResult, choices: Choices) -> str:
+    """The text of the manifest."""
+    spec = _merge(_build_spec(result, choices), choices.tuning)
+    spec["recipe"]["data"] = spec["recipe"].pop("data")  # after the recipe's other settings
+    whole = {
+        "apiVersion": API_VERSION,
+        "kind": KIND,
+        "metadata": {"name": choices.name, "annotations": {ANNOTATION: "true"}},
+        "spec": {key: spec[key] for key in _ORDER if key in spec} | spec,
+    }
+    comments = _COMMENTS | {
+        f"spec.participants.{share.name}": share.branch[:80]
+        for share in result.shares
+        if share.branch not in (None, share.name) and share.branch
+    }
+    lines = ["# Written by `fedtrain init`. To train: fedtrain run federation.yaml --out out"]
+    return "\n".join([*lines, *_write_block(whole, "", comments)]) + "\n"
+
+
+def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
+    recipe: dict[str, Any] = {"name": result.recipe}
+    if result.labels:
+        recipe["labels"] = list(result.labels)
+    if result.multi_label:
+        recipe["multiLabel"] = True
+    if result.recipe == "SFT":  # A token has about three bytes or more in most languages.
+        longest = min(8 + result.answer_bytes // 3, 256)
+        recipe |= {"shortenPrompts": True, "maxNewTokens": longest}
+    recipe["data"] = {"files": [splitting.TRAIN_FILE], "testFiles": [splitting.TEST_FILE]}
+    if result.columns:
+        recipe["data"]["columns"] = result.columns
+    if choices.one_record_each:
+        recipe["data"]["oneRecordPerPatient"] = True
+    names = [share.name for share in result.shares]
+    base = {"claimName": splitting.BASE_CLAIM} if choices.model_folder else {"hub": choices.model}
+    spec: dict[str, Any] = {
+        "model": {"base": base},
+        "recipe": recipe,
+        "evaluation": {"by": "Participants", "baselines": ["Initial", "Alone"]},
+        "participants": [{"name": name, "data": {"claimName": name}} for name in names],
+        "exchange": {"size": "10Gi", "accessModes": ["ReadWriteOnce"]},
+    }
+    if len(names) <= MOST_RESIDENT:
+        spec["pods"] = "Resident"
+    if choices.epsilon is not None:
+        spec["quorum"] = {"minimum": len(names)}
+        spec["privacy"] = {
+            "budget": {"epsilon": choices.epsilon, "delta": _choose_delta(result)},
+            "noise": "Shared",
+            "rehearsal": True,
+            "roster": result.roster,
+            "keyHolders": names[:2],
+        }
+        for one in spec["participants"]:
+            one["scratch"] = {"claimName": f"{one['name']}-scratch"}
+            one["identity"] = {"secretName": one["name"]}
+    return spec
+
+
+def _choose_delta(result: SplitResult) -> float:
+    """A power of ten below 1 / (10 · n) at the largest participant, and at most the usual 1e-5."""
+    digits = len(str(10 * max(share.train for share in result.shares)))
+    return float(f"1e-{max(digits, 5)}")
+
+
+def _merge(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
+    merged = dict(first)
+    for key, value in second.items():
+        are_maps = isinstance(value, dict) and isinstance(merged.get(key), dict)
+        merged[key] = _merge(merged[key], value) if are_maps else value
+    return merged
+
+
+def _write_block(block: Mapping[str, Any], path: str, comments: Mapping[str, str]) -> Iterator[str]:
+    indent = "  " * path.count(".")
+    for key, value in block.items():
+        comment = comments.get(path + key)
+        if path + key in _BLOCKS:
+            yield f"{indent}{key}:"
+            yield from _write_block(value, f"{path}{key}.", comments)
+        elif key == "participants":
+            yield f"{indent}{key}:"
+            for one in value:
+                own = comments.get(f"{path}{key}.{one['name']}")
+                if len(line := f"{indent}- {_write_value(one)}") <= _WIDTH:
+                    yield _add_comment(line, own)
+                    continue
+                first, *others = (f"{name}: {_write_value(part)}" for name, part in one.items())
+                yield _add_comment(f"{indent}- {first}", own)
+                yield from (f"{indent}  {line}" for line in others)
+        elif len(line := f"{indent}{key}: {_write_value(value)}") > _WIDTH and key == "labels":
+            yield _add_comment(f"{indent}{key}: [", comment)
+            # No written value has a NUL, so it can keep a label's words on one line.
+            words = " ".join(_write_value(label).replace(" ", "\0") + "," for label in value)
+            for wrapped in textwrap.wrap(
+                words, _WIDTH - len(indent) - 2, break_long_words=False, break_on_hyphens=False
+            ):
+                yield f"{indent}  {wrapped}".replace("\0", " ")
+            yield f"{indent}]"
+        else:
+            yield _add_comment(line, comment)
+
+
+def _add_comment(line: str, comment: str | None) -> str:
+    if not comment:
+        return line
+    beside = f"{line:<{_COMMENT_COLUMN}}  # {escape.line(comment)}"
+    indent = " " * (len(line) - len(line.lstrip()))
+    return beside if len(beside) <= _WIDTH else f"{indent}# {escape.line(comment)}\n{line}"
+
+
+def _write_value(value: Any) -> str:
+    """YAML on one line. Text is quoted unless it is plainly a word, in YAML 1.1 as in 1.2."""
+    if isinstance(value, dict):
+        pairs = (f"{_write_value(key)}: {_write_value(item)}" for key, item in value.items())
+        return "{" + ", ".join(pairs) + "}"
+    if isinstance(value, list | tuple):
+        return "[" + ", ".join(map(_write_value, value)) + "]"
+    if isinstance(value, float):  # YAML 1.1 takes 1e-05 for text
+        return re.sub(r"\.?0+$", "", f"{value:.15f}")
+    if not isinstance(value, str):
+        return json.dumps(value)
+    is_word = re.fullmatch(r"[^\W\d_][\w./-]*( [\w./-]+)*", value) and value.lower() not in "yn"
+    if is_word and yaml.safe_load(value) == value:
+        return value
+    escaped = (
+        c if c.isprintable() and c not in '"\\' else f"\\{c}" if c in '"\\' else f"\\U{ord(c):08x}"
+        for c in value
+    )
+    return f'"{"".join(escaped)}"'

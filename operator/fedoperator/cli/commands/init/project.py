@@ -1,0 +1,146 @@
+"""Writes a project in a hidden folder, checks it, and only then moves it into place."""
+
+import argparse
+import contextlib
+import dataclasses
+import importlib.util
+import json
+import os
+import shutil
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from fedoperator.api import recipe_labels
+from fedoperator.cli import sdk
+from fedoperator.cli.commands.init import document, summary
+from fedoperator.client import manifest
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedtrain.contract import RECIPES, splitting
+from fedtrain.contract.splitting import SplitRequest, SplitResult, SplitShare
+
+MANIFEST = "federation.yaml"
+
+
+def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
+    """Write the project that the flags describe, or nothing. Raises UsageError."""
+    request, out = _build_request(options, columns), options.out
+    _refuse_existing(out, [MANIFEST, *([splitting.KEYS_FOLDER] if request.is_rehearsal else [])])
+    try:
+        with contextlib.ExitStack() as undo:
+            _make_folder(out, undo)
+            with tempfile.TemporaryDirectory(prefix=".fedtrain-init-", dir=out) as name:
+                staging = Path(name)
+                _hide_from_git(staging)
+                result = _split(request, staging)
+                choices = document.choose(options, result)
+                _move(staging, out, _complete(staging, result, choices), undo)
+            undo.pop_all()
+    except OSError as error:
+        raise UsageError(f"{error.filename or out}: {error.strerror}") from error
+    for line in summary.describe(result, choices, out / MANIFEST):
+        print(escape.line(line))
+    return 0
+
+
+def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> SplitRequest:
+    is_rehearsal = options.epsilon is not None
+    if is_rehearsal and not (options.person or options.one_record_each):
+        raise UsageError(
+            "--epsilon protects people; name the column with their IDs with --person, or add "
+            "--one-record-each if nobody has two records"
+        )
+    if is_rehearsal and importlib.util.find_spec("cryptography") is None:
+        raise UsageError("--epsilon needs keys; install fedtrain with the extra [signing]")
+    if not any(info.can_combine(columns) for info in RECIPES.values()):
+        flags = " and ".join(f"--{role}" for role in columns if role != "patient")
+        raise UsageError(f"{flags} do not go together; see `fedtrain init --help`")
+    if len({name.strip().casefold() for name in columns.values()}) < len(columns):
+        raise UsageError("two flags name the same column; give each its own")
+    if 0 in (options.rounds, options.steps):
+        raise UsageError("--rounds and --steps must be 1 or more")
+    for path in (options.file, *options.test):
+        if not os.path.isfile(path):
+            raise UsageError(f"{path}: there is no such file")
+    given = options.labels[0].split(",") if len(options.labels) == 1 else options.labels
+    labels = [label.strip() for label in given]
+    if problem := next(recipe_labels.check_words(labels), None):
+        raise UsageError(f"--labels: {problem}")
+    return SplitRequest(
+        file=str(options.file),
+        test_files=list(map(str, options.test)),
+        columns=columns,
+        split_by=options.split_by,
+        participants=options.participants,
+        labels=labels,
+        max_labels=recipe_labels.LABELS_LIMIT,
+        multi_label=options.multi_label,
+        one_record_each=options.one_record_each,
+        encoding=options.encoding,
+        is_rehearsal=is_rehearsal,
+    )
+
+
+def _split(request: SplitRequest, staging: Path) -> SplitResult:
+    text = json.dumps(dataclasses.asdict(request))
+    (staging / splitting.REQUEST_FILE).write_text(text, encoding="utf-8")
+    if code := sdk.run("fedtrain.recipes.splitting", str(staging.absolute())):
+        raise UsageError(f"{request.file} could not be read (exit code {code})")
+    answer = json.loads((staging / splitting.RESULT_FILE).read_bytes())
+    if "error" in answer:
+        raise UsageError(answer["error"])
+    result = SplitResult(**answer | {"shares": [SplitShare(**one) for one in answer["shares"]]})
+    info = RECIPES[result.recipe]
+    if "labels" in info.settings and len(result.labels) < info.fewest_labels:
+        found = f"only the label {next(iter(result.labels))!r}" if result.labels else "no label"
+        raise UsageError(f"{request.file} has {found}; check that you named the right column")
+    return result
+
+
+def _complete(staging: Path, result: SplitResult, choices: document.Choices) -> list[str]:
+    """Add the manifest to the data. Returns what to move, of which the manifest comes last."""
+    text = document.render(result, choices)
+    if problems := manifest.find_problems(*manifest.parse_resources(text)):
+        raise UsageError("\n".join(f"{MANIFEST} would be invalid: {one}" for one in problems))
+    (staging / MANIFEST).write_text(text, encoding="utf-8")
+    paths = [f"{splitting.DATA_FOLDER}/{share.name}" for share in result.shares]
+    paths += [splitting.KEYS_FOLDER] if result.roster else []
+    for path in paths:
+        _hide_from_git(staging / path)
+    if choices.model_folder is not None:
+        paths.append(f"{splitting.DATA_FOLDER}/{splitting.BASE_CLAIM}")
+        (staging / paths[-1]).symlink_to(choices.model_folder)
+    return [*paths, MANIFEST]
+
+
+def _move(staging: Path, out: Path, paths: Sequence[str], undo: contextlib.ExitStack) -> None:
+    _refuse_existing(out, paths)
+    for path in paths:
+        _make_folder((out / path).parent, undo)
+        shutil.move(staging / path, out / path)
+        undo.callback(_remove, out / path)
+
+
+def _refuse_existing(out: Path, paths: Sequence[str]) -> None:
+    for path in paths:
+        if os.path.lexists(out / path):
+            raise UsageError(f"{out / path} already exists; remove it, or choose another --out")
+
+
+def _make_folder(folder: Path, undo: contextlib.ExitStack) -> None:
+    for path in reversed([folder, *folder.parents]):
+        if not path.is_dir():
+            path.mkdir()
+            undo.callback(path.rmdir)
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink()
+
+
+def _hide_from_git(folder: Path) -> None:
+    (folder / ".gitignore").write_text("*\n")

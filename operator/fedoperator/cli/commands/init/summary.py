@@ -1,0 +1,78 @@
+"""Says what `fedtrain init` found and chose, and which commands come next."""
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+from fedoperator.cli.commands.init.document import Choices
+from fedoperator.common.formatting import align_columns, join_first, pluralize
+from fedoperator.verdicts import guarantee
+from fedtrain.contract import splitting
+from fedtrain.contract.splitting import SplitResult
+
+RARE = 10
+"""A label with fewer training records is rare, as is one with 1% of the most frequent one's."""
+_MOST_SHOWN = 6
+
+
+def describe(result: SplitResult, choices: Choices, manifest: Path) -> Iterator[str]:
+    """The lines to print, which still contain the user's text as it is."""
+    has_branches = any(share.branch not in (None, share.name) for share in result.shares)
+    heads = ["participant", "training records", "test records", *["branch"] * has_branches]
+    rows = [[s.name, f"{s.train:,}", f"{s.test:,}", (s.branch or "")[:60]] for s in result.shares]
+    yield from align_columns(heads, [row[: len(heads)] for row in rows])
+    yield ""
+    yield from result.notes
+    if result.shared_people:
+        yield (
+            f"People with records at several participants: {result.shared_people:,}. Each record "
+            "stays at its branch, and each person on one side of the test split."
+        )
+        if result.roster:
+            yield guarantee.explain_overlap(shares_noise=True)
+    yield from _describe_labels(result)
+    language = "English" if result.is_english else "not clearly English"
+    why = "" if choices.is_model_given else f", because the text is {language} (--model changes it)"
+    yield f"The recipe is {result.recipe}, and the model is {choices.model}{why}."
+    if result.roster:
+        yield guarantee.REHEARSED
+    yield from _list_commands(result, choices, manifest)
+
+
+def _describe_labels(result: SplitResult) -> Iterator[str]:
+    if not result.labels:
+        return
+    ranked = sorted(result.labels.items(), key=lambda entry: -entry[1])
+    shown = [f"{label!r} ({count:,})" for label, count in ranked]
+    several = ", of which a record may have several" if result.multi_label else ""
+    yield f"{pluralize(len(ranked), 'label')}{several}: {join_first(shown, _MOST_SHOWN)}"
+    enough = max(RARE, ranked[0][1] / 100)
+    if rare := [text for text, (_, count) in zip(shown, ranked, strict=True) if count < enough]:
+        yield f"Rare labels, which may be typos or hard to learn: {join_first(rare[::-1], 30)}"
+    yield (
+        "All members of a training will see the list of labels, even with a privacy budget. To "
+        "keep one out, list the others with --labels."
+    )
+
+
+def _list_commands(result: SplitResult, choices: Choices, manifest: Path) -> Iterator[str]:
+    folder, names = manifest.parent, [share.name for share in result.shares]
+    file, out = _quote(manifest), _quote(folder / "out")
+    keys = f", {folder / splitting.KEYS_FOLDER}/" if result.roster else ""
+    yield ""
+    yield f"Wrote {manifest}{keys} and {folder / splitting.DATA_FOLDER}/. Next:"
+    yield f"  fedtrain run {file} --out {out}"
+    base = f" --base {_quote(choices.model_folder)}" if choices.model_folder else ""
+    yield f"  fedtrain predict {out} NEW_FILE{base}"
+    yield "Or upload the folders to a cluster, whose administrators can then read them:"
+    yield f"  fedtrain apply {file} \\"
+    claims = [*names, *[splitting.BASE_CLAIM] * (choices.model_folder is not None)]
+    for name in claims:
+        words = ["--claim", f"{name}={folder / splitting.DATA_FOLDER / name}"]
+        if result.roster and name in names:
+            words += ["--secret", f"{name}={folder / splitting.KEYS_FOLDER / name}"]
+        yield f"    {shlex.join(words)}" + " \\" * (name != claims[-1])
+
+
+def _quote(path: Path) -> str:
+    return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))

@@ -1,0 +1,260 @@
+"""`fedtrain init`, from a file to a project. The SDK's program runs in this process, for speed."""
+
+import csv
+import json
+import shlex
+import subprocess
+from collections import Counter
+from pathlib import Path
+
+import pytest
+import yaml
+
+from fedoperator.api.status import TrainingStatus
+from fedoperator.api.training import TrainingSpec
+from fedoperator.cards import model_card
+from fedoperator.cli import main, sdk
+from fedoperator.cli.commands.init import document
+from fedoperator.local import project_folders
+from fedoperator.verdicts import guarantee
+from fedtrain import contract
+from fedtrain.identity.credentials import ParticipantIdentity
+from fedtrain.identity.keys import PublicKey, SecretKey
+from fedtrain.recipes.splitting import __main__ as program
+from fedtrain.recipes.splitting.language import LanguageCount
+
+HEADER = ["Message", "Queue", "branch", "customer"]
+COLUMNS = ("--text", "Message", "--label", "Queue")
+run_program = sdk.run
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sdk, "run", lambda _, folder: program.main(Path(folder)))
+
+
+@pytest.fixture
+def init(capsys):
+    def run(*words, code=0):
+        ended = main.main(["init", *words])
+        printed = capsys.readouterr()
+        assert ended == code, printed.err
+        return printed.err if code else printed.out
+
+    return run
+
+
+def tickets(count=60, queues=("cards", "fees"), branches=("Leeds", "Milton Keynes", "北京")):
+    return [
+        [f"Why is the fee {n}?", queues[n % len(queues)], branches[n % len(branches)], str(n % 20)]
+        for n in range(count)
+    ]
+
+
+def write_table(rows, name="tickets.csv", header=HEADER, encoding="utf-8"):
+    with open(name, "w", encoding=encoding, newline="") as file:
+        csv.writer(file).writerows([header, *rows])
+    return name
+
+
+def read_spec():
+    return yaml.safe_load(Path("federation.yaml").read_bytes())["spec"]
+
+
+def read_records():
+    """(participant, train or test, record) for all that was written."""
+    return [
+        (path.parent.name, path.stem, json.loads(line))
+        for path in sorted(Path("data").glob("*/*.jsonl"))
+        for line in path.read_bytes().splitlines()
+    ]
+
+
+def test_each_branch_becomes_a_participant_whose_folder_run_finds(init, monkeypatch):
+    monkeypatch.setattr(sdk, "run", run_program)
+    rows = tickets()
+    printed = init(write_table(rows), *COLUMNS, "--split-by", "branch")
+    names = {"Leeds": "leeds", "Milton Keynes": "milton-keynes", "北京": "site-3"}
+    written = [(name, one["Message"], one["Queue"]) for name, _, one in read_records()]
+    assert sorted(written) == sorted((names[row[2]], *row[:2]) for row in rows)
+    assert Counter(side for _, side, _ in read_records()) == {"train": 48, "test": 12}
+    assert "# 北京" in Path("federation.yaml").read_text("utf-8")
+    assert "will see the list of labels" in printed
+    assert read_spec()["model"]["base"] == {"hub": document.ENCODERS[True]}
+    claims = project_folders.find_claims(TrainingSpec.model_validate(read_spec()), Path())
+    assert claims == {name: Path("data", name).resolve() for name in names.values()}
+    words = shlex.split(printed[printed.index("fedtrain apply") :].replace("\\\n", ""))
+    assert dict(main.build_parser().parse_args(words[1:]).claim) == claims
+
+
+def test_run_uses_the_folders_only_if_the_manifest_asks_for_it(init, capsys):
+    init(write_table(tickets()), *COLUMNS)
+    Path("data/site-3").rename("elsewhere")
+    assert main.main(["run", "federation.yaml", "--out", "out"]) == 1
+    assert capsys.readouterr().err.count("add --claim") == 1
+    assert Path("out/.gitignore").read_text() == "*\n"
+    manifest = Path("federation.yaml")
+    manifest.write_text(manifest.read_text().replace(project_folders.ANNOTATION, "other"))
+    assert main.main(["run", "federation.yaml", "--out", "out"]) == 1
+    assert capsys.readouterr().err.count("add --claim") == 3
+
+
+def test_the_users_text_stays_text(init):
+    labels = ["no", "007", "1e3", "a: b", "x # y", '"q\\', "\x1b[2Jx\u2028y", "~", "{z}", "ü" * 99]
+    branches = ["No", "A\nkind: Pod", "a kind pod", "base", "no scratch", "12", "$(x)\u2029: y"]
+    printed = init(write_table(tickets(70, labels, branches)), *COLUMNS, "--split-by", "branch")
+    assert sorted(read_spec()["recipe"]["labels"]) == sorted(labels)
+    assert [one["name"] for one in read_spec()["participants"]] == [
+        *("no", "a-kind-pod", "a-kind-pod-2", "base-2", "no-scratch-2", "site-12", "x-y")
+    ]
+    assert all(line.isprintable() for line in printed.split("\n"))
+
+
+def test_a_chinese_table_in_gb18030_needs_no_flag(init):
+    rows = [[f"胸闷气短第{n}天", ["心内科", "呼吸科"][n % 2], "北上广"[n % 3]] for n in range(30)]
+    name = write_table(rows, "病历.csv", ["主诉", "科室", "分院"], "gb18030")
+    assert "gb18030" in init(name, "--text", "主诉", "--label", "科室", "--split-by", "分院")
+    assert {one["主诉"] for *_, one in read_records()} == {row[0] for row in rows}
+    assert read_spec()["model"]["base"] == {"hub": document.ENCODERS[False]}
+
+
+@pytest.mark.parametrize(
+    ("texts", "expected"),
+    [
+        (["I am still waiting on my card"], True),
+        (["Cholera due to Vibrio cholerae", "Typhoid fever"], True),
+        (["Was kostet meine Karte in Berlin"], False),
+        (["Je ne trouve pas ma carte"], False),
+        (["Het is of was te laat"], False),
+        (["Where is my card"] * 4 + ["Wo ist meine Karte"], False),
+        (["123"], False),
+    ],
+)
+def test_only_english_gets_an_english_model(texts, expected):
+    count = LanguageCount()
+    for text in texts:
+        count.add(text)
+    assert count.is_english == expected
+
+
+@pytest.mark.parametrize("split", [(), ("--split-by", "branch")])
+def test_a_person_is_on_one_side_and_dealt_to_one_participant(init, split):
+    rows = tickets()
+    rows[20][3] = "00.0"  # another spelling of 0
+    printed = init(write_table(rows), *COLUMNS, "--person", "customer", *split)
+    places = {(float(one["customer"]), side, name) for name, side, one in read_records()}
+    assert len({place[:2] for place in places}) == 20
+    assert len(places) == (60 if split else 20)
+    assert ("at several participants: 20" in printed) == bool(split)
+
+
+def test_every_row_is_written_or_counted(init):
+    rows = [*tickets(), ["a", "fees", " ", "1"], ["", "fees", "Leeds", "1"], ["b", "fees"]]
+    rows += [["c", "fees", "Leds", "90"], ["d", "fees", "Leeds", "NA"], ["e", "x", "Leeds", "1"]]
+    flags = ("--split-by", "branch", "--person", "customer", "--labels", "fees,cards,loans")
+    printed = init(write_table(rows), *COLUMNS, *flags)
+    assert len(read_records()) == 60
+    assert printed.count("Left out 1 record because") == 5
+    assert "Left out 'Leds' and its 1 record" in printed
+    assert "hard to learn: 'loans' (0)" in printed
+    assert read_spec()["recipe"]["labels"] == ["fees", "cards", "loans"]
+
+
+def test_a_test_file_is_dealt_out_without_the_people_who_are_trained_on(init):
+    rows = [[f"text {n}", "fees", str(n)] for n in range(18, 26)]
+    test = write_table(rows, "test.csv", ["Message", "Queue", "customer"])
+    flags = ("--split-by", "branch", "--person", "customer", "--test", test)
+    assert "Left out 2 records" in init(write_table(tickets()), *COLUMNS, *flags)
+    tested = [one["customer"] for _, side, one in read_records() if side == "test"]
+    assert (sorted(tested), len(read_records())) == ([str(n) for n in range(20, 26)], 66)
+
+
+@pytest.mark.parametrize(
+    ("queues", "labels"),
+    [
+        (["cards;fees", "cards", "fees"], ["cards", "fees"]),
+        (["['cards', 'fees']", "['fees']"], ["cards", "fees"]),
+        (["cards, lost", "fees", "Fees "], None),
+    ],
+)
+def test_several_labels_are_recognized(init, queues, labels):
+    init(write_table(tickets(queues=queues)), *COLUMNS)
+    recipe = read_spec()["recipe"]
+    assert recipe["labels"] == (labels or ["cards, lost", "fees"])
+    assert recipe.get("multiLabel", False) == bool(labels)
+    assert len(read_records()) == 60
+
+
+@pytest.mark.parametrize(("suffix", "label"), [("-Drug", "Drug"), ("", "entity")])
+def test_conll_needs_no_flag_and_its_documents_stay_together(init, suffix, label):
+    sentence = "{} O\ntakes O\nfolic B{}\nacid I{}\n\n".format
+    parts = (f"-DOCSTART-\n\n{sentence(f'P{n}', suffix, suffix) * 2}" for n in range(18))
+    Path("notes.tsv").write_text("".join(parts).replace(" ", "\t"))
+    init("notes.tsv", "--epsilon", "3", "--one-record-each")
+    assert read_spec()["recipe"]["labels"] == [label]
+    assert len({(name, side, one["patient"]) for name, side, one in read_records()}) == 18
+    found = [one["text"][s["start"] : s["end"]] for *_, one in read_records() for s in one["spans"]]
+    assert found == ["folic acid"] * 36
+
+
+def test_prompts_and_json_answers_make_a_short_generating_training(init):
+    lines = (f'{{"q": "Wie viel ist {n}?", "a": {{"n":{n}}}}}\n' for n in range(9))
+    Path("qa.jsonl").write_text("".join(lines))
+    init("qa.jsonl", "--prompt", "q", "--completion", "a", "--rounds", "1", "--steps", "2")
+    spec = read_spec()
+    assert (spec["rounds"], spec["recipe"]["steps"], spec["recipe"]["name"]) == (1, 2, "SFT")
+    assert spec["model"]["base"] == {"hub": document.GENERATORS[False]}
+    assert {one["a"] for *_, one in read_records()} == {f'{{"n":{n}}}' for n in range(9)}
+
+
+@pytest.mark.parametrize(
+    ("flags", "cause"),
+    [
+        (("--text", "Queue", "--label", "Message"), "60 labels"),
+        ((*COLUMNS, "--split-by", "Message"), "more than 50 values"),
+        ((*COLUMNS, "--split-by", "site"), "found 'Message', 'Queue', 'branch', 'customer'"),
+        ((*COLUMNS, "--split-by", "Queue", "--epsilon=3", "--one-record-each"), "needs 3"),
+        ((*COLUMNS, "--epsilon", "3"), "--person"),
+        ((*COLUMNS, "--model", "no model"), "model.base"),
+        ((*COLUMNS, "--prompt", "branch"), "do not go together"),
+        ((), "--text and --label"),
+    ],
+)
+def test_a_refusal_names_the_cause_and_leaves_nothing(init, flags, cause):
+    assert cause in init(write_table(tickets()), *flags, "--out", "new/project", code=1)
+    assert [path.name for path in Path().iterdir()] == ["tickets.csv"]
+
+
+@pytest.mark.parametrize("taken", ["federation.yaml", "data/site-3", "rehearsal-keys", "data"])
+def test_nothing_is_overwritten(init, taken):
+    Path(taken).parent.mkdir(exist_ok=True)
+    Path(taken).write_text("mine")
+    name, before = write_table(tickets()), sorted(Path().rglob("*"))
+    assert taken in init(name, *COLUMNS, "--epsilon=3", "--one-record-each", code=1)
+    assert (sorted(Path().rglob("*")), Path(taken).read_text()) == (before, "mine")
+
+
+def test_a_rehearsal_is_recognizable_and_claims_no_guarantee(init):
+    printed = init(write_table(tickets()), *COLUMNS, "--epsilon", "3", "--person", "customer")
+    spec = TrainingSpec.model_validate(read_spec())
+    for name, folder in project_folders.find_secrets(spec, Path()).items():
+        identity = ParticipantIdentity.read(folder)
+        identity.check(name, spec.roster)
+    assert identity.roster.is_rehearsal
+    assert PublicKey("renamed", identity.key.public.data).is_rehearsal
+    assert not SecretKey.generate("north").public.is_rehearsal
+
+    found = guarantee.judge_spec(spec, TrainingStatus())
+    assert found.epsilon == float("inf")
+    assert found.explain()[0] in printed
+    assert found.qualify_record("epsilon 3") == contract.REHEARSAL
+    assert contract.is_without_noise(contract.REHEARSAL, 1)
+    manifest = {"round": 1, "digest": "d", "measured": {contract.REHEARSAL_KEY: 1}}
+    card = model_card.render_card(manifest, None, (None, None), is_adapter=False)
+    assert contract.REHEARSAL in card
+    assert "epsilon" not in card
+
+    subprocess.run(["git", "init", "-q"], check=True, timeout=60)
+    untracked = subprocess.check_output(["git", "ls-files", "-o", "--exclude-standard"], timeout=60)
+    assert untracked.split() == [b"federation.yaml", b"tickets.csv"]

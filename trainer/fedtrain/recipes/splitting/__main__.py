@@ -1,0 +1,65 @@
+"""`python -m fedtrain.recipes.splitting FOLDER`: the part of `fedtrain init` that reads the data.
+
+FOLDER has the request, and gets the participants' folders and the result.
+"""
+
+import dataclasses
+import json
+import sys
+from pathlib import Path
+
+from fedtrain.contract import splitting
+from fedtrain.errors import FedtrainError
+from fedtrain.recipes.data import DataOptions, files
+from fedtrain.recipes.splitting import discovery
+from fedtrain.recipes.splitting.discovery import SplitError
+from fedtrain.recipes.splitting.folders import Splitter
+from fedtrain.recipes.splitting.readers import recognize_encoding
+from fedtrain.recipes.token_classification import conll
+
+
+def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResult:
+    """Write the data, and the keys of a rehearsal, to `folder`. Raises SplitError."""
+    known = (*files.EXTENSIONS, *conll.EXTENSIONS)
+    for name in (request.file, *request.test_files):
+        if Path(name).suffix.lower() not in known:
+            raise SplitError(f"{name}: the format is not one of {', '.join(known)}")
+    notes: list[str] = []
+    options = DataOptions(
+        files=(),
+        columns=request.columns,
+        one_record_per_patient=True,  # so that the sentences of a CoNLL file name their document
+        for_owner=True,
+        encoding=request.encoding,
+    )
+    for name in () if request.encoding else (request.file, *request.test_files):
+        if found := recognize_encoding(Path(name)):
+            notes.append(f"{name} looks like {found}. If it is not, set --encoding.")
+    reader = discovery.find_labels(discovery.choose_reader(request, options), request)
+    result = Splitter(request, reader, folder / splitting.DATA_FOLDER).split(notes)
+    if not request.is_rehearsal:
+        return result
+    from fedtrain.identity import stand_in  # only this needs the package cryptography
+
+    names = [share.name for share in result.shares]
+    roster = stand_in.write_rehearsal_identities(names, folder / splitting.KEYS_FOLDER)
+    return dataclasses.replace(result, roster=roster.fingerprint)
+
+
+def main(folder: Path) -> int:
+    request = splitting.SplitRequest(**json.loads((folder / splitting.REQUEST_FILE).read_bytes()))
+    answer: dict[str, object]
+    try:
+        answer = dataclasses.asdict(split(request, folder))
+    except (SplitError, FedtrainError) as error:
+        answer = {"error": str(error)}
+    except OSError as error:
+        answer = {"error": f"{error.filename or request.file}: {error.strerror}"}
+    except KeyboardInterrupt:
+        return 130
+    (folder / splitting.RESULT_FILE).write_text(json.dumps(answer), encoding="utf-8")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1])))

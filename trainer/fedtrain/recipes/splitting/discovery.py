@@ -1,0 +1,171 @@
+"""Finds the recipe that a file is for, and the labels that it has."""
+
+import itertools
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+from fedtrain.contract import normalize_label
+from fedtrain.contract.splitting import SplitRequest
+from fedtrain.errors import ContractError, DataError
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.labels import UnknownLabel
+from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
+from fedtrain.recipes.splitting.readers import (
+    ClassificationReader,
+    Content,
+    GenerationReader,
+    Reader,
+    TaggingReader,
+)
+from fedtrain.recipes.token_classification import conll
+
+SAMPLE = 1000
+"""The number of records at the top of a file that decide whether it has entities."""
+MOST_KINDS = 200
+"""A file with more kinds of entities needs a flag, because it is probably a table."""
+FEW_LABELS = 20
+"""More labels than these need two records each on average, or they are texts or ids."""
+UNNAMED_KIND = "entity"
+"""The label of entities whose tags are only B and I."""
+_FLAGS = (
+    "name your columns with --text and --label, --prompt and --completion, or --text and --spans"
+)
+
+
+class SplitError(Exception):
+    """The file and the flags do not make a training."""
+
+
+def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
+    """The reader that the flags ask for, or else the first that fits the file."""
+    roles, path = set(options.columns) - {"patient"}, Path(request.file)
+    if roles & {"prompt", "completion"}:
+        return GenerationReader(options)
+    if roles & {"spans", "tokens", "tags"} or path.suffix.lower() in conll.EXTENSIONS:
+        return TaggingReader(options)
+    # Annotation tools write spans into a column called label.
+    as_spans = {"spans" if role == "label" else role: n for role, n in options.columns.items()}
+    tagging = TaggingReader(replace(options, columns=as_spans))
+    if _has_entities(tagging, path):
+        return tagging
+    if roles:
+        return ClassificationReader(options)
+    missing = []
+    last = [] if path.suffix.lower() in conll.SHARED_EXTENSIONS else [tagging]
+    for reader in (ClassificationReader(options), GenerationReader(options), *last):
+        try:
+            next(reader.list_records(path, []), None)
+        except DataError as error:
+            if error.reason != "ColumnMissing":
+                raise
+            missing.append(error)
+        else:
+            return reader
+    raise SplitError(f"{missing[0]}; {_FLAGS}")
+
+
+def _has_entities(reader: Reader, path: Path) -> bool:
+    """Any TSV file passes for CoNLL, but only real tags leave some words outside of entities."""
+    search = _LabelSearch(reader, MOST_KINDS)
+    try:
+        read = list(map(search.read, itertools.islice(reader.list_records(path, []), SAMPLE)))
+    except (DataError, ContractError, SplitError):
+        return False  # The reader that is chosen instead reports what is wrong with the file.
+    usable = [found for found in read if isinstance(found, Content)]
+    marked = sum(_count_visible(span["text"]) for one in usable for span in one.values["spans"])
+    return 0 < marked < sum(_count_visible(one.text) for one in usable)
+
+
+def _count_visible(text: str) -> int:
+    return len("".join(text.split()))
+
+
+def find_labels(reader: Reader, request: SplitRequest) -> Reader:
+    """A reader with the labels of the flag or else of the files, which knows whether a record may
+    have several. Raises SplitError if a column has too many values to be labels."""
+    is_classifier = isinstance(reader, ClassificationReader)
+    if request.multi_label and not is_classifier:
+        raise SplitError("--multi-label is only for a column of labels; add --label")
+    if isinstance(reader, GenerationReader):
+        if request.labels:
+            raise SplitError("--labels is not for prompts and answers; remove it")
+        return reader
+    multi_label = request.multi_label
+    while True:
+        start = reader.with_labels(request.labels, multi_label=multi_label)
+        search = _LabelSearch(start, 0 if request.labels else request.max_labels)
+        paths = map(Path, (request.file, *request.test_files))
+        records = (record for path in paths for record in start.list_records(path, []))
+        if search.scan(records, expects_one=is_classifier and not multi_label):
+            labels = request.labels or sorted(search.reader.labels, key=normalize_label)
+            return reader.with_labels(labels, multi_label=multi_label)
+        multi_label = True
+
+
+class _LabelSearch:
+    """Reads records, and adds each label that the reader misses, up to `limit`; 0 adds none."""
+
+    def __init__(self, reader: Reader, limit: int) -> None:
+        self.reader, self._limit, self._count = reader, limit, 0
+
+    def read(self, record: Record) -> Content | UnusableRecord:
+        self._count += 1
+        while isinstance(found := self.reader.try_read(record), UnknownLabel) and self._limit:
+            label, known = self._name_label(found.word), self.reader.labels
+            if label in known:
+                break
+            if len(known) >= self._limit or (len(known) > 500 and len(known) > 0.95 * self._count):
+                raise self._refuse()
+            multi_label = self.reader.multi_label
+            self.reader = self.reader.with_labels([*known, label], multi_label=multi_label)
+        return found
+
+    def scan(self, records: Iterable[Record], *, expects_one: bool) -> bool:
+        """Read all records, but return False if `expects_one` and some have several labels."""
+        try:
+            for record in records:
+                found = self.read(record)
+                if expects_one and not isinstance(found, Content) and self._has_several(record):
+                    return False
+            if self._limit and len(self.reader.labels) > max(FEW_LABELS, self._count / 2):
+                raise self._refuse()
+        except SplitError:
+            if expects_one and self._has_combination():
+                return False
+            raise
+        return not (expects_one and self._limit and self._has_combination())
+
+    def _name_label(self, word: str) -> str:
+        word = word.strip()
+        if isinstance(self.reader, TaggingReader) and word.upper() in set("BIESLUM"):
+            return UNNAMED_KIND
+        return re.sub(r"^(-?[0-9]+)\.0+$", r"\1", word)
+
+    def _has_several(self, record: Record) -> bool:
+        found = self.reader.with_labels(self.reader.labels, multi_label=True).try_read(record)
+        return isinstance(found, Content) and len(found.labels) > 1
+
+    def _has_combination(self) -> bool:
+        """Whether a value that passed for a label is a list of others, such as `fees;cards`."""
+        blank = ClassificationReader(replace(self.reader.options, columns={}), multi_label=True)
+        cells = {
+            label: Record(Location(""), {"text": "text", "label": label})
+            for label in self.reader.labels
+        }
+        whole = [
+            label
+            for label, cell in cells.items()
+            if isinstance(found := blank.try_read(cell), UnknownLabel) and found.word == label
+        ]
+        read = map(blank.with_labels(whole, multi_label=True).try_read, cells.values())
+        return any(isinstance(found, Content) and len(found.labels) > 1 for found in read)
+
+    def _refuse(self) -> SplitError:
+        labels = self.reader.labels
+        return SplitError(
+            f"there are {len(labels):,} labels in the first {self._count:,} records, such as "
+            f"{labels[0][:40]!r}; check that you named the right column, or list the labels to "
+            "keep with --labels"
+        )

@@ -1,0 +1,283 @@
+"""Writes each participant's records, counts those that it leaves out, and reads the files back."""
+
+import contextlib
+import itertools
+import json
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TextIO
+
+from blake3 import blake3
+
+from fedtrain.contract.splitting import (
+    MAX_PARTICIPANTS,
+    TEST_FILE,
+    TRAIN_FILE,
+    SplitRequest,
+    SplitResult,
+    SplitShare,
+)
+from fedtrain.errors import DataError
+from fedtrain.recipes.data import people
+from fedtrain.recipes.data.labels import UnknownLabel
+from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
+from fedtrain.recipes.data.values import read_text
+from fedtrain.recipes.splitting.dealing import TEST_EVERY, Dealer, name_participant
+from fedtrain.recipes.splitting.discovery import SplitError
+from fedtrain.recipes.splitting.language import LanguageCount
+from fedtrain.recipes.splitting.readers import Content, Reader, TaggingReader
+
+MAX_NOTES = 10
+
+
+@dataclass(slots=True)
+class _Folder:
+    """A participant's files and their digests, by whether they are for testing."""
+
+    share: SplitShare
+    files: dict[bool, TextIO]
+    digests: dict[bool, blake3] = field(default_factory=lambda: {False: blake3(), True: blake3()})
+    labels: Counter[str] = field(default_factory=Counter)
+
+
+class Splitter:
+    """Deals the records of a request's files out to the folders below `root`."""
+
+    def __init__(self, request: SplitRequest, reader: Reader, root: Path) -> None:
+        self._request, self._reader, self._root = request, reader, root
+        self._dealer = Dealer(holds_out=not request.test_files)
+        self._folders: list[_Folder] = []
+        self._branches: dict[str, int] = {}
+        self._stack = contextlib.ExitStack()
+        self._language, self._answer_sizes = LanguageCount(), Counter[int]()
+        self._left_out: dict[str, tuple[int, Location]] = {}
+        self._shared: set[str] = set()
+        self._unlabeled = self._repeated = 0
+        self._keeps_documents = True
+        # The written files keep the names of the columns, which `fedtrain predict` then looks for.
+        roles, named = (*reader.roles, "patient"), reader.options.columns
+        self._columns = {role: named[role] for role in roles if role in named}
+
+    def split(self, notes: list[str]) -> SplitResult:
+        """Write all folders, and add to `notes` what the owner should know. Raises SplitError."""
+        request = self._request
+        with self._stack:
+            for _ in range(0 if request.split_by else request.participants):
+                self._add_folder(None)
+            self._check_documents(notes)
+            for number, name in enumerate((request.file, *request.test_files)):
+                self._deal_file(Path(name), notes, is_test=number > 0)
+        notes += self._describe_records()
+        kept = [folder for folder in self._folders if self._keep_folder(folder, notes)]
+        if len(kept) < (3 if request.is_rehearsal else 2):
+            raise SplitError("\n".join([*notes, self._explain_too_few(len(kept))]))
+        counts = sum((folder.labels for folder in kept), Counter[str]())
+        for folder in kept:
+            self._read_back(folder)
+        sizes = sorted(self._answer_sizes.elements())
+        return SplitResult(
+            recipe=self._reader.recipe,
+            columns=self._columns,
+            labels={label: counts[label] for label in self._reader.labels},
+            multi_label=self._reader.multi_label,
+            is_english=self._language.is_english,
+            answer_bytes=sizes[len(sizes) * 19 // 20] if sizes else 0,
+            shared_people=len(self._shared),
+            shares=[folder.share for folder in kept],
+            notes=list(dict.fromkeys(notes)),
+        )
+
+    def _add_folder(self, branch: str | None) -> int:
+        name = name_participant(branch or "", [folder.share.name for folder in self._folders])
+        (self._root / name).mkdir(parents=True)
+        files: dict[bool, TextIO] = {
+            is_test: self._stack.enter_context(
+                (self._root / name / file).open("x", encoding="utf-8", newline="")
+            )
+            for is_test, file in ((False, TRAIN_FILE), (True, TEST_FILE))
+        }
+        self._folders.append(_Folder(SplitShare(name=name, branch=branch), files))
+        return len(self._folders) - 1
+
+    def _check_documents(self, notes: list[str]) -> None:
+        """Some tools write -DOCSTART- only once, and a few documents cannot be dealt out."""
+        request = self._request
+        if not isinstance(self._reader, TaggingReader) or request.one_record_each:
+            return
+        records = self._reader.list_records(Path(request.file), [])
+        groups = itertools.groupby(record.document for record in records if record.document)
+        enough = TEST_EVERY * request.participants
+        if 0 < (count := sum(1 for _ in itertools.islice(groups, enough))) < enough:
+            self._keeps_documents = False
+            notes.append(f"There are too few documents ({count}) to keep their sentences together.")
+
+    def _deal_file(self, path: Path, notes: list[str], *, is_test: bool) -> None:
+        own: list[str] = []
+        records = self._reader.list_records(path, own)
+        for record, branch in self._pair_with_branches(records, path, notes, is_test=is_test):
+            try:
+                if isinstance(content := self._reader.try_read(record), UnusableRecord):
+                    raise content
+                self._deal(record, content, branch, is_test=is_test)
+            except UnusableRecord as problem:
+                cause = str(problem)
+                if isinstance(problem, UnknownLabel):
+                    cause = f"the label {problem.word.strip()[:40]!r} is not in --labels"
+                if cause not in self._left_out and len(self._left_out) >= MAX_NOTES:
+                    cause = "of other causes"
+                count, first = self._left_out.get(cause, (0, record.location))
+                self._left_out[cause] = count + 1, first
+        # What the readers say about documents and people matters only under --one-record-each.
+        notes += [n for n in own if self._request.one_record_each or not _is_about_people(n)]
+
+    def _pair_with_branches(
+        self, records: Iterator[Record], path: Path, notes: list[str], *, is_test: bool
+    ) -> Iterator[tuple[Record, Record | None]]:
+        """Each record, and its twin with the branch as the person, which every format can name."""
+        if (column := self._request.split_by) is None:
+            return ((record, None) for record in records)
+        columns = {**self._reader.options.columns, "patient": column}
+        twins = self._reader.with_options(columns=columns).list_records(path, [])
+        first = list(itertools.islice(records, 1))
+        records = itertools.chain(first, records)
+        try:
+            twins = itertools.chain(list(itertools.islice(twins, 1)), twins)
+        except DataError as error:
+            if not is_test or error.reason != "ColumnMissing":
+                raise
+            notes.append(f"{path.name} has no column {column}, so its records are dealt out.")
+            return ((record, None) for record in records)
+        return _zip_records(records, twins, column)
+
+    def _deal(
+        self, record: Record, content: Content, twin: Record | None, *, is_test: bool
+    ) -> None:
+        person = self._read_person(record)
+        branch = None if twin is None else self._find_branch(twin)
+        if not self._folders:
+            raise UnusableRecord("no participant has training records")
+        group = f"text {content.text}" if person is None else f"id {people.normalize_id(person)}"
+        home, side = self._dealer.place(group, branch, len(self._folders), is_test=is_test)
+        if is_test and not side:
+            if person is not None:
+                raise UnusableRecord("the test record's person also has training records")
+            self._repeated += 1
+        if person is not None and branch not in (None, home):
+            self._shared.add(group)
+        values = {self._columns.get(role, role): value for role, value in content.values.items()}
+        if person is not None:
+            values[self._columns.get("patient", "patient")] = person
+        folder, is_test = self._folders[home if branch is None else branch], is_test or side
+        folder.files[is_test].write(json.dumps(values, ensure_ascii=False) + "\n")
+        folder.digests[is_test].update(_spell(content, person))
+        if is_test:
+            folder.share.test += 1
+        else:
+            folder.share.train += 1
+            folder.labels.update(content.labels)
+        self._language.add(content.text)
+        self._answer_sizes[len(content.answer.encode())] += bool(content.answer)
+        self._unlabeled += self._reader.multi_label and not content.labels
+
+    def _read_person(self, record: Record) -> str | None:
+        """The id in the named column or else in `patient`, or the record's CoNLL document."""
+        assert not isinstance(record.values, UnusableRecord)
+        what = f"column {self._columns.get('patient', 'patient')}"
+        person = try_record(read_text, record.values.get("patient"), what)
+        if isinstance(person, str) and people.is_placeholder(person):
+            person = UnusableRecord(f"{what} has a placeholder instead of an id")
+        if isinstance(person, str):
+            return person
+        if "patient" in self._columns or (
+            self._request.is_rehearsal and "patient" in record.values
+        ):
+            raise person
+        if record.document is None or not self._keeps_documents:
+            return None
+        return f"document {record.document.digest}"
+
+    def _find_branch(self, twin: Record) -> int:
+        if isinstance(twin.values, UnusableRecord):
+            raise twin.values
+        column = self._request.split_by
+        branch = read_text(twin.values.get("patient"), f"column {column}").strip()
+        if (key := people.normalize_id(branch)) not in self._branches:
+            if len(self._branches) == MAX_PARTICIPANTS:
+                raise SplitError(
+                    f"--split-by: column {column} has more than {MAX_PARTICIPANTS} values, such as "
+                    f"{branch[:40]!r}; name the column that says which site a record is from"
+                )
+            self._branches[key] = self._add_folder(branch)
+        return self._branches[key]
+
+    def _describe_records(self) -> Iterator[str]:
+        for cause, (count, first) in self._left_out.items():
+            yield f"Left out {_count(count, 'record')} because {cause} (first: {first})."
+        if self._repeated:
+            repeated = _count(self._repeated, "test record")
+            yield f"The training records also have the text of {repeated}."
+        if self._unlabeled:
+            yield (
+                f"No label applies to {_count(self._unlabeled, 'record')}. If nobody has labeled "
+                "them yet, remove them."
+            )
+
+    def _keep_folder(self, folder: _Folder, notes: list[str]) -> bool:
+        share = folder.share
+        if share.train and share.test:
+            return True
+        shutil.rmtree(self._root / share.name)
+        if count := share.train + share.test:
+            who = share.name if share.branch is None else repr(share.branch[:40])
+            notes.append(
+                f"Left out {who} and its {_count(count, 'record')}, because it would have "
+                f"nothing to {'test' if share.train else 'train'} on."
+            )
+        return False
+
+    def _explain_too_few(self, count: int) -> str:
+        needed = "shared noise needs 3" if self._request.is_rehearsal else "a training needs 2"
+        remedy = "check --split-by" if self._request.split_by else "add records"
+        return (
+            f"only {_count(count, 'participant')} would have records for training and for testing, "
+            f"but {needed}; check the columns, or {remedy}"
+        )
+
+    def _read_back(self, folder: _Folder) -> None:
+        """A column's name can mean something to a reader, so check what a training will get."""
+        reader = self._reader.with_options(columns=self._columns, encoding=None)
+        for is_test, name in ((False, TRAIN_FILE), (True, TEST_FILE)):
+            digest = blake3()
+            for record in reader.list_records(self._root / folder.share.name / name, []):
+                if isinstance(content := reader.try_read(record), Content):
+                    digest.update(_spell(content, self._read_person(record)))
+            if digest.digest() != folder.digests[is_test].digest():
+                names = " and ".join(self._columns.values()) or "the columns"
+                raise SplitError(
+                    f"the records would be read differently from {name}; rename {names}"
+                )
+
+
+def _zip_records(
+    records: Iterator[Record], twins: Iterator[Record], column: str
+) -> Iterator[tuple[Record, Record | None]]:
+    for record, twin in itertools.zip_longest(records, twins):
+        if record is None or twin is None or record.location != twin.location:
+            where = (record or twin).location
+            raise SplitError(f"{where}: --split-by needs one value of {column} for each record")
+        yield record, twin
+
+
+def _is_about_people(note: str) -> bool:
+    return "-DOCSTART-" in note or "different people" in note
+
+
+def _spell(content: Content, person: str | None) -> bytes:
+    return json.dumps([content.values, person]).encode()
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'s' * (number != 1)}"

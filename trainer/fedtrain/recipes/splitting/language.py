@@ -1,0 +1,35 @@
+"""Tells English from everything else, because the smallest models read only English."""
+
+import re
+
+_WORD = re.compile(r"[^\W\d_]+")
+# Frequent words that hardly any other language has, and those that English does not have.
+_ENGLISH = """
+    the and of with that this what why how when where which who you your my it its have has are
+    were been not does did can could would should from for to by or but they she there please
+"""
+_FOREIGN = """
+    der das und ich nicht ist ein eine mit von mein meine wie le les des une est je pas pour mon
+    du avec el los las que por una para del il che di della sono não uma het een ik niet van och
+    jag inte att jeg ikke og på się nie jest na ja ei bir ve için yang dan saya tidak ang ng
+"""
+ENGLISH, FOREIGN = frozenset(_ENGLISH.split()), frozenset(_FOREIGN.split())
+SAMPLE_CHARACTERS = 300
+
+
+class LanguageCount:
+    """Counts words in the beginning of each text."""
+
+    def __init__(self) -> None:
+        self._words = self._english = self._foreign = 0
+
+    def add(self, text: str) -> None:
+        words = _WORD.findall(text[:SAMPLE_CHARACTERS].lower())
+        self._words += len(words)
+        self._english += sum(word in ENGLISH for word in words)
+        self._foreign += sum(word in FOREIGN or not word.isascii() for word in words)
+
+    @property
+    def is_english(self) -> bool:
+        """False if in doubt, because a multilingual model reads English too."""
+        return self._english > 0.04 * self._words and self._foreign < 0.015 * self._words

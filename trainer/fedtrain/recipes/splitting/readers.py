@@ -1,0 +1,176 @@
+"""Reads a file with a recipe's own readers, and gives each record a plain form in JSON."""
+
+import functools
+import itertools
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.decoding import guess_encoding
+from fedtrain.recipes.data.files import read_file
+from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
+from fedtrain.recipes.sft.encoder import ExampleEncoder
+from fedtrain.recipes.sft.examples import Turn, build_example
+from fedtrain.recipes.text_classification.encoder import LabeledTextReader
+from fedtrain.recipes.token_classification.encoder import TagReader
+from fedtrain.recipes.token_classification.tags import Kinds
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """What a recipe reads of a record. `values` has it by role, in a form that reads the same."""
+
+    text: str
+    values: dict[str, Any]
+    labels: Sequence[str] = ()
+    answer: str = ""
+
+
+@functools.lru_cache(maxsize=64)
+def recognize_encoding(path: Path) -> str | None:
+    """The encoding of a text file, if the recipes would not read it without being told."""
+    return None if path.suffix.lower() in (".xlsx", ".parquet") else guess_encoding(path)
+
+
+class _NamingColumns(Columns):
+    """Remembers the likeliest header, so that an error can say which columns a file has."""
+
+    _header: tuple[tuple[int, bool], Sequence[str]] = ((0, False), ())
+
+    def match(self, names: Sequence[str]) -> dict[str, str] | None:
+        wanted = set(map(normalize_name, self._mapping.values()))
+        found = super().match(names)
+        if found is None:
+            named = [name for name in names if name.strip()]
+            rank = len(wanted.intersection(map(normalize_name, named))), len(named) > 1
+            self._header = max(self._header, (rank, named), key=lambda header: header[0])
+        return found
+
+    def missing_error(self, location: Location) -> DataError:
+        names = ", ".join(repr(name[:40]) for name in self._header[1][:20])
+        found = f", but found {names}" if names else ""
+        return DataError("ColumnMissing", f"{location}: expected {self.describe()}{found}")
+
+
+class Reader(ABC):
+    """Reads the records of one recipe, whose labels are those in `labels`."""
+
+    recipe: str
+    roles: tuple[str, str]
+    """The keys of `Content.values`."""
+
+    def __init__(
+        self, options: DataOptions, labels: Sequence[str] = (), *, multi_label: bool = False
+    ) -> None:
+        self.options, self.labels, self.multi_label = options, list(labels), multi_label
+        self._shapes, self._flatten = self._prepare()
+        self.columns = self._make_columns()
+
+    @abstractmethod
+    def _prepare(self) -> tuple[Any, Any]:
+        """Set up the recipe's reader, and return its shapes and its way to flatten JSON."""
+
+    @abstractmethod
+    def read(self, values: Mapping[str, object]) -> Content:
+        """Raises UnusableRecord, which is UnknownLabel if a label is missing from `labels`."""
+
+    def _open(self, path: Path, columns: Columns, notes: list[str]) -> Iterator[Record] | None:
+        return None
+
+    def with_labels(self, labels: Sequence[str], *, multi_label: bool) -> "Reader":
+        return type(self)(self.options, labels, multi_label=multi_label)
+
+    def with_options(self, **changes: Any) -> "Reader":
+        options = replace(self.options, **changes)
+        return type(self)(options, self.labels, multi_label=self.multi_label)
+
+    def _make_columns(self) -> Columns:
+        return _NamingColumns(self.options.columns, self._shapes, self._flatten)
+
+    def list_records(self, path: Path, notes: list[str]) -> Iterator[Record]:
+        """The records of a file. Raises DataError where a training would fail."""
+        if self.options.encoding is None and (found := recognize_encoding(path)):
+            yield from self.with_options(encoding=found).list_records(path, notes)
+            return
+        columns = self._make_columns()
+        records = self._open(path, columns, notes) or read_file(
+            path.parent, path.name, columns, notes, private=False, encoding=self.options.encoding
+        )
+        for record in records:
+            if isinstance(record.values, DamagedRecord):
+                raise DataError(record.values.reason, f"{record.location}: {record.values}")
+            yield record
+
+    def try_read(self, record: Record) -> Content | UnusableRecord:
+        if isinstance(record.values, UnusableRecord):
+            return record.values
+        try:
+            return self.read(record.values)
+        except UnusableRecord as problem:
+            return problem
+
+
+class ClassificationReader(Reader):
+    recipe, roles = "TextClassification", ("text", "label")
+
+    def _prepare(self) -> tuple[Any, Any]:
+        self._own = LabeledTextReader(self.options, self.labels, {}, multi_label=self.multi_label)
+        return self._own.shapes, self._own.flatten
+
+    def read(self, values: Mapping[str, object]) -> Content:
+        text, positions = self._own.read_values(values, self.columns)
+        labels = sorted(self.labels[position] for position in positions)
+        return Content(
+            text, {"text": text, "label": labels if self.multi_label else labels[0]}, labels
+        )
+
+
+class TaggingReader(Reader):
+    recipe, roles = "TokenClassification", ("text", "spans")
+
+    def _prepare(self) -> tuple[Any, Any]:
+        self._own = TagReader(self.options, Kinds(self.labels, {}))
+        return self._own.shapes, self._own.flatten
+
+    def _open(self, path: Path, columns: Columns, notes: list[str]) -> Iterator[Record] | None:
+        return self._own.read_file(path, columns, Location(path.name), notes)
+
+    def read(self, values: Mapping[str, object]) -> Content:
+        tagged = self._own.read_values(values, self.columns)
+        spans = [
+            {"start": start, "end": end, "label": self.labels[kind], "text": tagged.text[start:end]}
+            for start, end, kind in tagged.entities
+        ]
+        labels = sorted({self.labels[entity.kind] for entity in tagged.entities})
+        return Content(tagged.text, {"text": tagged.text, "spans": spans}, labels)
+
+
+class GenerationReader(Reader):
+    recipe, roles = "SFT", ("prompt", "completion")
+
+    def _prepare(self) -> tuple[Any, Any]:
+        return [shape for shape in ExampleEncoder.shapes if "text" not in shape[0]], dict
+
+    def read(self, values: Mapping[str, object]) -> Content:
+        turns = build_example(values, self.columns)
+        assert not isinstance(turns, str), "no shape has plain text"
+        asked = list(itertools.takewhile(lambda turn: not turn.learned, turns))
+        if not asked:
+            raise UnusableRecord("the conversation begins with an answer")
+        answers = turns[len(asked) :]
+        plain = {
+            "prompt": _write_turns(asked, "user"),
+            "completion": _write_turns(answers, "assistant"),
+        }
+        return Content("\n".join(turn.content for turn in asked), plain, answer=turns[-1].content)
+
+
+def _write_turns(turns: Sequence[Turn], usual_role: str) -> object:
+    if [turn.role for turn in turns] == [usual_role]:
+        return turns[0].content
+    return [{"role": t.role, "content": t.content, "weight": int(t.learned)} for t in turns]
