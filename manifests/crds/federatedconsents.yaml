@@ -511,6 +511,41 @@ spec:
                       maxLength: 256
                       minLength: 1
                       type: string
+                  encoding:
+                    enum:
+                    - utf-8
+                    - utf-16le
+                    - utf-16be
+                    - gb18030
+                    - big5
+                    - big5-hkscs
+                    - shift_jis
+                    - euc-jp
+                    - euc-kr
+                    - tis-620
+                    - windows-1250
+                    - windows-1251
+                    - windows-1252
+                    - windows-1253
+                    - windows-1254
+                    - windows-1255
+                    - windows-1256
+                    - windows-1257
+                    - windows-1258
+                    - iso-8859-2
+                    - iso-8859-5
+                    - iso-8859-7
+                    - iso-8859-15
+                    - koi8-r
+                    - koi8-u
+                    - cp437
+                    - cp850
+                    - cp852
+                    - cp866
+                    - macintosh
+                    type: string
+                    description: Encoding of your text files for a recipe, such as gb18030. It replaces
+                      the training's. While this is set, no other command starts.
                   base:
                     description: PersistentVolumeClaim with the site's own copy of the base model.
                       A training that has a base model needs it, unless the model is in `allow.base`.
@@ -1240,6 +1275,41 @@ spec:
                           maxLength: 256
                           minLength: 1
                           type: string
+                      encoding:
+                        enum:
+                        - utf-8
+                        - utf-16le
+                        - utf-16be
+                        - gb18030
+                        - big5
+                        - big5-hkscs
+                        - shift_jis
+                        - euc-jp
+                        - euc-kr
+                        - tis-620
+                        - windows-1250
+                        - windows-1251
+                        - windows-1252
+                        - windows-1253
+                        - windows-1254
+                        - windows-1255
+                        - windows-1256
+                        - windows-1257
+                        - windows-1258
+                        - iso-8859-2
+                        - iso-8859-5
+                        - iso-8859-7
+                        - iso-8859-15
+                        - koi8-r
+                        - koi8-u
+                        - cp437
+                        - cp850
+                        - cp852
+                        - cp866
+                        - macintosh
+                        type: string
+                        description: Encoding of your text files for a recipe, such as gb18030. It
+                          replaces the training's. While this is set, no other command starts.
                       base:
                         description: PersistentVolumeClaim with the site's own copy of the base model.
                           A training that has a base model needs it, unless the model is in `allow.base`.
@@ -1857,6 +1927,10 @@ spec:
                     type: boolean
                     description: Whether the agent follows spec.liveLoss, which agents before 0.4.0
                       reject. Their CRD drops both fields.
+                  canSetEncoding:
+                    type: boolean
+                    description: Whether the agent follows spec.give.encoding, which agents before
+                      0.4.0 reject.
                   network:
                     description: 'On a cluster: whether the NetworkPolicy that keeps a script from
                       sending data out is enforced. The agent measures that with a test pod, and does

@@ -1828,6 +1828,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    labels:
+                      maxLength: 1700
+                      type: string
+                      description: For evaluate, the compressed counts behind the training's `status.labelScores`.
                   type: object
                 maxItems: 3
                 type: array

@@ -740,6 +740,42 @@ spec:
                           maxLength: 256
                           minLength: 1
                           type: string
+                      encoding:
+                        enum:
+                        - utf-8
+                        - utf-16le
+                        - utf-16be
+                        - gb18030
+                        - big5
+                        - big5-hkscs
+                        - shift_jis
+                        - euc-jp
+                        - euc-kr
+                        - tis-620
+                        - windows-1250
+                        - windows-1251
+                        - windows-1252
+                        - windows-1253
+                        - windows-1254
+                        - windows-1255
+                        - windows-1256
+                        - windows-1257
+                        - windows-1258
+                        - iso-8859-2
+                        - iso-8859-5
+                        - iso-8859-7
+                        - iso-8859-15
+                        - koi8-r
+                        - koi8-u
+                        - cp437
+                        - cp850
+                        - cp852
+                        - cp866
+                        - macintosh
+                        type: string
+                        description: 'Encoding of the text files that have no byte order mark, such
+                          as gb18030. Default: UTF-8, UTF-16 or Windows-1252, whichever a file has.
+                          At a site, the owner of the data may override it.'
                       oneRecordPerPatient:
                         type: boolean
                         description: States that each record belongs to a different person, so that
@@ -1727,6 +1763,40 @@ spec:
                             maxLength: 256
                             minLength: 1
                             type: string
+                        encoding:
+                          enum:
+                          - utf-8
+                          - utf-16le
+                          - utf-16be
+                          - gb18030
+                          - big5
+                          - big5-hkscs
+                          - shift_jis
+                          - euc-jp
+                          - euc-kr
+                          - tis-620
+                          - windows-1250
+                          - windows-1251
+                          - windows-1252
+                          - windows-1253
+                          - windows-1254
+                          - windows-1255
+                          - windows-1256
+                          - windows-1257
+                          - windows-1258
+                          - iso-8859-2
+                          - iso-8859-5
+                          - iso-8859-7
+                          - iso-8859-15
+                          - koi8-r
+                          - koi8-u
+                          - cp437
+                          - cp850
+                          - cp852
+                          - cp866
+                          - macintosh
+                          type: string
+                          description: Overrides recipe.data.encoding.
                         microBatchSize:
                           maximum: 65536
                           minimum: 1
@@ -2021,6 +2091,11 @@ spec:
                     description: 'With shared noise, the probability with which a round draws each
                       person. Default: 0.25, or 0.5 with recipe.freezeBase.'
                     minimum: 0
+                  rehearsal:
+                    type: boolean
+                    description: Whether this only rehearses shared noise, with throwaway keys that
+                      one person has made for all participants, as `fedtrain init --epsilon` does.
+                      The noise is real, but the model has no guarantee, and no site can take part.
                   roster:
                     example: 9f2c71d044abe1807b35c6aa10e2d94f
                     maxLength: 64
@@ -2067,6 +2142,9 @@ spec:
                   message: 'is only for shared noise; set noise: Shared, or remove it and set the
                     batch size in the recipe or script'
                   rule: '!has(self.sampleRate) || (has(self.noise) && self.noise == ''Shared'')'
+                - fieldPath: .rehearsal
+                  message: 'is only for shared noise; set noise: Shared, or remove it'
+                  rule: '!has(self.rehearsal) || (has(self.noise) && self.noise == ''Shared'')'
               strategy:
                 description: How the accepted updates become the next global model. Each strategy
                   has its own parameters; normBound works with all strategies except SCAFFOLD and
@@ -4405,6 +4483,11 @@ spec:
               message: is missing, but a trainer's topology.by is Queue; set queueName, or set topology.by
                 to Scheduler
               fieldPath: .scheduling.queueName
+            - rule: '!has(self.privacy) || !has(self.privacy.rehearsal) || !self.privacy.rehearsal
+                || !(self.participants.exists(p, has(p.site)))'
+              message: a rehearsal's keys protect nobody, so no site can take part; have each participant
+                run `fedtrain keys make`, set their roster, and remove rehearsal
+              fieldPath: .privacy.rehearsal
             - rule: has(self.quorum.deadline) || !(self.participants.exists(p, has(p.site)))
               message: is missing; a site can be offline for a long time, so set one such as 3h
               fieldPath: .quorum.deadline
@@ -4898,6 +4981,53 @@ spec:
                 maxItems: 20
                 type: array
                 x-kubernetes-list-type: atomic
+              labelScores:
+                description: Precision, recall and F1 of each label for the model of `metrics`, if
+                  those come from counts by label. With a privacy budget, the participants keep theirs.
+                properties:
+                  labels:
+                    description: The labels in the order of their names.
+                    items:
+                      description: How well the model finds one label in the test records of all evaluators.
+                      properties:
+                        label:
+                          description: Name of the label, or of the kind of entity.
+                          maxLength: 256
+                          type: string
+                        precision:
+                          description: Share of the label's predictions that are right, or 0 without
+                            any.
+                          type: number
+                        recall:
+                          description: Share of the records with the label in which it is found (sensitivity),
+                            or 0 without any.
+                          type: number
+                        f1:
+                          description: Harmonic mean of precision and recall.
+                          type: number
+                        support:
+                          description: Number of test records, or entities, that have the label.
+                          type: integer
+                      required:
+                      - label
+                      - precision
+                      - recall
+                      - f1
+                      - support
+                      type: object
+                    maxItems: 200
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  total:
+                    description: Number of all labels, including those that `labels` has no room for.
+                    type: integer
+                  untested:
+                    description: Number of labels that no evaluator has a test record of.
+                    type: integer
+                  entities:
+                    description: Whether the labels are kinds of entities.
+                    type: boolean
+                type: object
               spread:
                 description: For each metric in `metrics`, the evaluators with the worst and the best
                   value.

@@ -88,6 +88,13 @@ def test_a_row_has_only_fields_of_the_schema_and_keeps_their_defaults(name) -> N
         assert fields[setting].get("default", default) == default, setting
 
 
+def test_a_participants_encoding_replaces_the_shared_one(a_training) -> None:
+    fields = with_recipe(data={"files": ["a"], "encoding": "big5"}) | south_with(encoding="gb18030")
+    spec = parse_spec(a_training(**fields))
+    read = [parse_arguments("SFT", spec.trainer_for(one).args) for one in spec.participants]
+    assert [one.encoding for one in read] == ["big5", "gb18030"]
+
+
 def test_every_field_is_the_setting_of_some_recipe() -> None:
     known = {setting for info in RECIPES.values() for setting in info.settings}
     assert SCHEMA.keys() - known == {"name", "data"}

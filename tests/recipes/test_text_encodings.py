@@ -30,6 +30,7 @@ EUROPEAN = [
     "INFORMAÇÃO",
     "»» «CAFÉS» à l’été",
     "HYVÄÄ PÄIVÄÄ",
+    "él",
     "It’s, I’d, we’ll, don’t, I’m, we’ve, we’re “A “B “C “D",
     "5°C 9°F 3µg 2µl 1µm 4µs ±a ±b ¿Qu ¿Co ¡Ho",
 ]

@@ -518,6 +518,41 @@ spec:
                       maxLength: 256
                       minLength: 1
                       type: string
+                  encoding:
+                    enum:
+                    - utf-8
+                    - utf-16le
+                    - utf-16be
+                    - gb18030
+                    - big5
+                    - big5-hkscs
+                    - shift_jis
+                    - euc-jp
+                    - euc-kr
+                    - tis-620
+                    - windows-1250
+                    - windows-1251
+                    - windows-1252
+                    - windows-1253
+                    - windows-1254
+                    - windows-1255
+                    - windows-1256
+                    - windows-1257
+                    - windows-1258
+                    - iso-8859-2
+                    - iso-8859-5
+                    - iso-8859-7
+                    - iso-8859-15
+                    - koi8-r
+                    - koi8-u
+                    - cp437
+                    - cp850
+                    - cp852
+                    - cp866
+                    - macintosh
+                    type: string
+                    description: Encoding of your text files for a recipe, such as gb18030. It replaces
+                      the training's. While this is set, no other command starts.
                   base:
                     description: PersistentVolumeClaim with the site's own copy of the base model.
                       A training that has a base model needs it, unless the model is in `allow.base`.
@@ -1247,6 +1282,41 @@ spec:
                           maxLength: 256
                           minLength: 1
                           type: string
+                      encoding:
+                        enum:
+                        - utf-8
+                        - utf-16le
+                        - utf-16be
+                        - gb18030
+                        - big5
+                        - big5-hkscs
+                        - shift_jis
+                        - euc-jp
+                        - euc-kr
+                        - tis-620
+                        - windows-1250
+                        - windows-1251
+                        - windows-1252
+                        - windows-1253
+                        - windows-1254
+                        - windows-1255
+                        - windows-1256
+                        - windows-1257
+                        - windows-1258
+                        - iso-8859-2
+                        - iso-8859-5
+                        - iso-8859-7
+                        - iso-8859-15
+                        - koi8-r
+                        - koi8-u
+                        - cp437
+                        - cp850
+                        - cp852
+                        - cp866
+                        - macintosh
+                        type: string
+                        description: Encoding of your text files for a recipe, such as gb18030. It
+                          replaces the training's. While this is set, no other command starts.
                       base:
                         description: PersistentVolumeClaim with the site's own copy of the base model.
                           A training that has a base model needs it, unless the model is in `allow.base`.
@@ -1864,6 +1934,10 @@ spec:
                     type: boolean
                     description: Whether the agent follows spec.liveLoss, which agents before 0.4.0
                       reject. Their CRD drops both fields.
+                  canSetEncoding:
+                    type: boolean
+                    description: Whether the agent follows spec.give.encoding, which agents before
+                      0.4.0 reject.
                   network:
                     description: 'On a cluster: whether the NetworkPolicy that keeps a script from
                       sending data out is enforced. The agent measures that with a test pod, and does
@@ -3078,6 +3152,42 @@ spec:
                           maxLength: 256
                           minLength: 1
                           type: string
+                      encoding:
+                        enum:
+                        - utf-8
+                        - utf-16le
+                        - utf-16be
+                        - gb18030
+                        - big5
+                        - big5-hkscs
+                        - shift_jis
+                        - euc-jp
+                        - euc-kr
+                        - tis-620
+                        - windows-1250
+                        - windows-1251
+                        - windows-1252
+                        - windows-1253
+                        - windows-1254
+                        - windows-1255
+                        - windows-1256
+                        - windows-1257
+                        - windows-1258
+                        - iso-8859-2
+                        - iso-8859-5
+                        - iso-8859-7
+                        - iso-8859-15
+                        - koi8-r
+                        - koi8-u
+                        - cp437
+                        - cp850
+                        - cp852
+                        - cp866
+                        - macintosh
+                        type: string
+                        description: 'Encoding of the text files that have no byte order mark, such
+                          as gb18030. Default: UTF-8, UTF-16 or Windows-1252, whichever a file has.
+                          At a site, the owner of the data may override it.'
                       oneRecordPerPatient:
                         type: boolean
                         description: States that each record belongs to a different person, so that
@@ -4065,6 +4175,40 @@ spec:
                             maxLength: 256
                             minLength: 1
                             type: string
+                        encoding:
+                          enum:
+                          - utf-8
+                          - utf-16le
+                          - utf-16be
+                          - gb18030
+                          - big5
+                          - big5-hkscs
+                          - shift_jis
+                          - euc-jp
+                          - euc-kr
+                          - tis-620
+                          - windows-1250
+                          - windows-1251
+                          - windows-1252
+                          - windows-1253
+                          - windows-1254
+                          - windows-1255
+                          - windows-1256
+                          - windows-1257
+                          - windows-1258
+                          - iso-8859-2
+                          - iso-8859-5
+                          - iso-8859-7
+                          - iso-8859-15
+                          - koi8-r
+                          - koi8-u
+                          - cp437
+                          - cp850
+                          - cp852
+                          - cp866
+                          - macintosh
+                          type: string
+                          description: Overrides recipe.data.encoding.
                         microBatchSize:
                           maximum: 65536
                           minimum: 1
@@ -4359,6 +4503,11 @@ spec:
                     description: 'With shared noise, the probability with which a round draws each
                       person. Default: 0.25, or 0.5 with recipe.freezeBase.'
                     minimum: 0
+                  rehearsal:
+                    type: boolean
+                    description: Whether this only rehearses shared noise, with throwaway keys that
+                      one person has made for all participants, as `fedtrain init --epsilon` does.
+                      The noise is real, but the model has no guarantee, and no site can take part.
                   roster:
                     example: 9f2c71d044abe1807b35c6aa10e2d94f
                     maxLength: 64
@@ -4405,6 +4554,9 @@ spec:
                   message: 'is only for shared noise; set noise: Shared, or remove it and set the
                     batch size in the recipe or script'
                   rule: '!has(self.sampleRate) || (has(self.noise) && self.noise == ''Shared'')'
+                - fieldPath: .rehearsal
+                  message: 'is only for shared noise; set noise: Shared, or remove it'
+                  rule: '!has(self.rehearsal) || (has(self.noise) && self.noise == ''Shared'')'
               strategy:
                 description: How the accepted updates become the next global model. Each strategy
                   has its own parameters; normBound works with all strategies except SCAFFOLD and
@@ -6743,6 +6895,11 @@ spec:
               message: is missing, but a trainer's topology.by is Queue; set queueName, or set topology.by
                 to Scheduler
               fieldPath: .scheduling.queueName
+            - rule: '!has(self.privacy) || !has(self.privacy.rehearsal) || !self.privacy.rehearsal
+                || !(self.participants.exists(p, has(p.site)))'
+              message: a rehearsal's keys protect nobody, so no site can take part; have each participant
+                run `fedtrain keys make`, set their roster, and remove rehearsal
+              fieldPath: .privacy.rehearsal
             - rule: has(self.quorum.deadline) || !(self.participants.exists(p, has(p.site)))
               message: is missing; a site can be offline for a long time, so set one such as 3h
               fieldPath: .quorum.deadline
@@ -7236,6 +7393,53 @@ spec:
                 maxItems: 20
                 type: array
                 x-kubernetes-list-type: atomic
+              labelScores:
+                description: Precision, recall and F1 of each label for the model of `metrics`, if
+                  those come from counts by label. With a privacy budget, the participants keep theirs.
+                properties:
+                  labels:
+                    description: The labels in the order of their names.
+                    items:
+                      description: How well the model finds one label in the test records of all evaluators.
+                      properties:
+                        label:
+                          description: Name of the label, or of the kind of entity.
+                          maxLength: 256
+                          type: string
+                        precision:
+                          description: Share of the label's predictions that are right, or 0 without
+                            any.
+                          type: number
+                        recall:
+                          description: Share of the records with the label in which it is found (sensitivity),
+                            or 0 without any.
+                          type: number
+                        f1:
+                          description: Harmonic mean of precision and recall.
+                          type: number
+                        support:
+                          description: Number of test records, or entities, that have the label.
+                          type: integer
+                      required:
+                      - label
+                      - precision
+                      - recall
+                      - f1
+                      - support
+                      type: object
+                    maxItems: 200
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  total:
+                    description: Number of all labels, including those that `labels` has no room for.
+                    type: integer
+                  untested:
+                    description: Number of labels that no evaluator has a test record of.
+                    type: integer
+                  entities:
+                    description: Whether the labels are kinds of entities.
+                    type: boolean
+                type: object
               spread:
                 description: For each metric in `metrics`, the evaluators with the worst and the best
                   value.
@@ -9711,6 +9915,10 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    labels:
+                      maxLength: 1700
+                      type: string
+                      description: For evaluate, the compressed counts behind the training's `status.labelScores`.
                   type: object
                 maxItems: 3
                 type: array

@@ -35,7 +35,7 @@ from fedoperator.api.field_types import (
 from fedoperator.api.guarantee import Exposure
 from fedoperator.api.pod_metadata import PodIdentity
 from fedoperator.api.privacy import Budget
-from fedoperator.api.recipe_columns import ColumnRoles
+from fedoperator.api.recipe_columns import ColumnRoles, Encoding
 from fedoperator.api.recipe_columns import Text as ColumnName
 from fedoperator.api.recipe_labels import LabelMap
 from fedoperator.api.secagg_rules import Fingerprint, PartyIdentity
@@ -318,6 +318,10 @@ class SiteSettings(Model):
     """Maps words in your data to the labels of a recipe, in addition to the training's labelMap,
     over which it takes precedence. While this is set, no other command starts."""
 
+    encoding: Encoding | None = None
+    """Encoding of your text files for a recipe, such as gb18030. It replaces the training's. While
+    this is set, no other command starts."""
+
     base: BaseCopy | None = None
     """PersistentVolumeClaim with the site's own copy of the base model. A training that has a base
     model needs it, unless the model is in `allow.base`."""
@@ -492,6 +496,9 @@ class RequestContext(StatusModel):
     can_set_live_loss: bool | None = None
     """Whether the agent follows spec.liveLoss, which agents before 0.4.0 reject. Their CRD drops
     both fields."""
+
+    can_set_encoding: bool | None = None
+    """Whether the agent follows spec.give.encoding, which agents before 0.4.0 reject."""
 
     network: NetworkReport | None = None
 

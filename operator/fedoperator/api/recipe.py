@@ -13,9 +13,16 @@ from pydantic.alias_generators import to_snake
 
 from fedoperator.api import recipe_labels
 from fedoperator.api.base import ATOMIC, Duration, Model, Rule, parse_duration
-from fedoperator.api.recipe_columns import PLAIN_TEXT, Columns, Text, list_column_rules
+from fedoperator.api.recipe_columns import PLAIN_TEXT, Columns, Encoding, Text, list_column_rules
 from fedoperator.api.recipe_labels import LabelMap, Labels
-from fedtrain.contract import RECIPE_OPTIONS, RECIPES, RecipeInfo, merge_label_maps, normalize_label
+from fedtrain.contract import (
+    RECIPE_OPTIONS,
+    RECIPES,
+    RecipeInfo,
+    merge_label_maps,
+    name_field,
+    normalize_label,
+)
 
 if TYPE_CHECKING:
     RecipeName = str
@@ -58,6 +65,11 @@ class RecipeData(Model):
     {cardio: cardiology}. Quote words like "yes" and "01", which YAML would change. At a site, the
     owner of the data may add entries."""
 
+    encoding: Encoding | None = None
+    """Encoding of the text files that have no byte order mark, such as gb18030. Default: UTF-8,
+    UTF-16 or Windows-1252, whichever a file has. At a site, the owner of the data may override
+    it."""
+
     one_record_per_patient: bool | None = None
     """States that each record belongs to a different person, so that privacy.budget needs no
     columns.patient. A person with several records is then protected less than epsilon says, unless
@@ -76,6 +88,9 @@ class RecipeOverride(Model):
     label_map: LabelMap | None = None
     """Adds entries to recipe.data.labelMap, and replaces those for the same words."""
 
+    encoding: Encoding | None = None
+    """Overrides recipe.data.encoding."""
+
     micro_batch_size: MicroBatchSize | None = None
     """Overrides recipe.microBatchSize, for example for a GPU with less memory."""
 
@@ -87,7 +102,7 @@ def find_recipes_with(setting: str) -> list[str]:
 def _refuse_setting(setting: str) -> Rule:
     """A rule that allows a setting only for the recipes that know it."""
     owners = find_recipes_with(setting)
-    field = "data.labelMap" if setting == "labelMap" else setting
+    field = name_field(setting)
     # The API server fills in `packing: false` for every recipe, so only true counts as set.
     is_set = "self.packing" if setting == "packing" else f"has(self.{field})"
 
@@ -315,6 +330,7 @@ class Recipe(Model):
         arguments = [f"--{name}={value}" for name, value in data if value is not None]
         own = {
             "labelMap": merge_label_maps(self.data.label_map, override.label_map),
+            "encoding": override.encoding or self.data.encoding,
             "microBatchSize": override.micro_batch_size or self.micro_batch_size,
         }
         for name, option in self.info.options.items():

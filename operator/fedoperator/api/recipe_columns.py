@@ -1,12 +1,12 @@
 """recipe.data.columns: which column has which role, from `contract.COLUMN_ROLES` and `RECIPES`."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import Field, create_model
 
 from fedoperator.api.base import Model, Rule
-from fedtrain.contract import COLUMN_ROLES, RECIPES, RecipeInfo
+from fedtrain.contract import COLUMN_ROLES, RECIPES, TEXT_ENCODINGS, RecipeInfo
 
 # Kubernetes expands $(NAME) and $$ in a container's arguments, and would change such a text.
 PLAIN_TEXT: dict[str, Any] = {
@@ -20,8 +20,10 @@ ROLES = (*COLUMN_ROLES, "context")
 """The roles that depend on the recipe, which are all but `patient`."""
 
 if TYPE_CHECKING:
+    Encoding = str
     _Roles = Model
 else:
+    Encoding = Literal[tuple(TEXT_ENCODINGS)]
     _Roles = create_model(
         "_Roles",
         __base__=Model,

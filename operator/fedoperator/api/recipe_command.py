@@ -24,6 +24,7 @@ _FLAGS = (_ONE_RECORD, EVALUATE_ONLY, "--lora")
 _PERSON = "patient="
 
 _LABELS, _LABEL_MAP = RECIPE_OPTIONS["labels"], RECIPE_OPTIONS["labelMap"]
+_ENCODING = RECIPE_OPTIONS["encoding"].name
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,12 +134,15 @@ class RecipeCommand:
 
     def without_answers(self) -> Self:
         """The command without the options that an owner's answers may change."""
-        names = ("--column", _ONE_RECORD, _LABEL_MAP.name)
+        names = ("--column", _ONE_RECORD, _LABEL_MAP.name, _ENCODING)
         return replace(self, options=tuple(one for one in self.options if one[0] not in names))
 
     def with_answers(self, give: SiteSettings) -> Self:
         # The owner's entries in the map of labels win because they come last.
         added = (word.partition("=")[::2] for word in _LABEL_MAP.write(give.label_map or {}))
         command = replace(self, options=(*self.options, *added))
+        if give.encoding is not None:
+            kept = (one for one in command.options if one[0] != _ENCODING)
+            command = replace(command, options=(*kept, (_ENCODING, give.encoding)))
         command = command if give.columns is None else command.with_columns(give.columns)
         return command if give.person is None else command.with_person(give.person)

@@ -1,5 +1,6 @@
-"""Puts the owner's answers into a recipe's command: who counts as one person, and what their
-columns and labels are called. They travel in arguments that every version of the recipe knows."""
+"""Puts the owner's answers into a recipe's command: who counts as one person, what their
+columns and labels are called, and their files' encoding. All but the last travel in arguments that
+every version of the recipe knows."""
 
 from collections.abc import Iterator
 
@@ -14,7 +15,8 @@ from fedoperator.api.trainer import TrainerFields
 # The coordinator gets these messages, so they quote nothing from spec.give.
 NOT_A_RECIPE = (
     "the command does not start fedtrain's recipe in the usual way, so the site cannot set its "
-    "person, columns or labels; use spec.recipe, or the owner must run `fedtrain consent` again"
+    "person, columns, labels or encoding; use spec.recipe, or the owner must run "
+    "`fedtrain consent` again"
 )
 MAPPING_UNFIT = (
     "the site's columns or labels do not fit this recipe; the owner must run `fedtrain consent` "
@@ -32,7 +34,8 @@ def find_person(spec: ConsentSpec) -> Person | None:
 
 def has_answers(give: SiteSettings) -> bool:
     """Whether the owner has said anything that only a recipe can follow."""
-    return bool(give.person or give.label_map or (give.columns and give.columns.list_pairs()))
+    columns = give.columns and give.columns.list_pairs()
+    return bool(give.person or give.label_map or give.encoding or columns)
 
 
 def apply_answers(trainer: TrainerFields, give: SiteSettings) -> TrainerFields:
@@ -56,7 +59,7 @@ def keep_fitting(request: Permissions | TrainerFields, give: SiteSettings) -> Si
     """`give` without the answers that the request's command could not follow."""
     command = RecipeCommand.parse(request)
     if command is None:
-        return give.replace(person=None, columns=None, label_map=None)
+        return give.replace(person=None, columns=None, label_map=None, encoding=None)
     columns = {} if give.columns is None else give.columns.to_dict()
     known = {role: name for role, name in columns.items() if role in command.info.roles}
     if known != columns or not command.info.can_combine(known):

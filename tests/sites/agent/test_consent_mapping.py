@@ -10,6 +10,7 @@ from fedoperator.api import recipe
 from fedoperator.api.consent import CheckReport, ConsentSpec, SiteSettings
 from fedoperator.api.training import Security
 from fedoperator.cli import main
+from fedoperator.cli.commands.consent import request_form
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import jobs
 from fedoperator.sites import recipe_command
@@ -162,6 +163,7 @@ def test_a_command_without_room_for_the_mapping_waits(consents) -> None:
         (["--column=text=$(A)"], "without $( and $$"),
         (["--map-label=Kardio=cardiologie"], "did you mean cardiology?"),
         (["--map-label=Kardio"], "use one of cardiology, skin"),
+        (["--encoding=base64"], "not a supported text encoding; use one of utf-8"),
         (["--map-label= =skin"], "is blank"),
         (["--map-label=x=skin", "--map-label=X=b"], '"X" repeats "x"'),
         (["--map-label=x=a=b"], "can be read in two ways"),
@@ -199,6 +201,54 @@ def test_a_released_agent_never_gets_a_mapping(consents, capsys) -> None:
     assert consent(consents, "--reset-mapping") == 0
     assert (
         not {"columns", "labelMap"} & consents.read(NAME).to_object()["spec"].get("give", {}).keys()
+    )
+
+
+@pytest.mark.parametrize("run", [run_as_process, run_as_job])
+def test_the_owners_encoding_replaces_the_trainings_until_it_is_reset(consents, run) -> None:
+    assert "encoding" not in " ".join(a_recipe().trainer.args)
+    consents.check(offer := a_recipe(data={"encoding": "big5"}), NOW)
+    assert offer.version > a_recipe().version, "an older agent must say that it is too old"
+    for flags, used in (
+        (["--encoding=GBK"], "gb18030"),
+        ([], "gb18030"),
+        (["--reset-mapping"], "big5"),
+    ):
+        assert consent(consents, *flags) == 0
+        decision = consents.check(offer, NOW)
+        assert not [*decision.violations, *decision.unmet]
+        assert parse_arguments(CLASSIFIER, run(offer, decision.consent.spec.give)).encoding == used
+        assert f"Encoding {used}" in show_request(consents, offer)
+
+
+def test_an_encoding_needs_a_recipe_and_an_agent_that_knows_it(consents, capsys) -> None:
+    assert consent(consents, "--encoding=gb18030") == 0
+    give = consents.check(an_offer(), NOW).consent.spec.give
+    assert list(recipe_command.check_answers(an_offer().trainer, give)) == [
+        recipe_command.NOT_A_RECIPE
+    ]
+    assert consent(consents, "--encoding=big5") == 1
+    assert "its script decides" in capsys.readouterr().err
+    status = consents.check(a_recipe(), NOW).consent.status
+    old = status.replace(context=status.context.replace(can_set_encoding=None))
+    yaml_file.update(consents.folder / f"{NAME}.yaml", status=old)
+    assert consent(consents, "--encoding=big5") == 1
+    assert "upgrade the site" in capsys.readouterr().err
+
+
+def test_the_pages_form_sets_keeps_and_removes_the_encoding(consents) -> None:
+    def submit(**edits: str) -> str | None:
+        found = consents.read(NAME)
+        form = request_form.build(found, on_cluster=False)
+        typed = {one.name: one.value for one in form.fields} | {"shown": form.shown, **edits}
+        return request_form.read(found, (), typed, NOW, on_cluster=False).give.encoding
+
+    assert submit(encoding="cp1251") == "windows-1251"
+    assert consent(consents, "--encoding=gb18030") == 0
+    assert (submit(), submit(labels="Haut=skin"), submit(encoding="")) == (
+        "gb18030",
+        "gb18030",
+        None,
     )
 
 

@@ -17,11 +17,13 @@ __all__ = [
     "DOCUMENT_ROLE",
     "EVALUATE_ONLY",
     "RECIPES",
+    "RECIPE_FILE",
     "RECIPE_OPTIONS",
     "UNIT_UNCONFIRMED",
     "RecipeInfo",
     "RecipeOption",
     "merge_label_maps",
+    "name_field",
     "normalize_label",
 ]
 
@@ -32,6 +34,9 @@ already. Other recipes do not need to know, so images of 0.2.0 can evaluate with
 DOCUMENT_ROLE = "document"
 """A role for `--column` that only asks a tagger to keep the sentences of a document together.
 Images of 0.3.0 cannot, and refuse an unknown role by name, but an unknown option with no reason."""
+
+RECIPE_FILE = "fedtrain-recipe.json"
+"""In an export, the settings with which `fedtrain predict` reads records as the training did."""
 
 UNIT_UNCONFIRMED = "PrivacyUnitUnconfirmed"
 """Reason of a task that waits for the owner, because 0.3.0 may have taken sentences for people."""
@@ -135,8 +140,15 @@ RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
     "maxNewTokens": RecipeOption("--max-new-tokens", "count", offer_version=4),
     "maxTestRecords": RecipeOption("--max-test-records", "count", offer_version=4),
     "cachePrefix": RecipeOption("--cache-prefix", "flag", offer_version=4),
+    "encoding": RecipeOption("--encoding", "text", offer_version=4),
 }
 """The settings that travel as arguments. All others are parameters."""
+
+
+def name_field(setting: str) -> str:
+    """The path of a setting below `spec.recipe`."""
+    return f"data.{setting}" if setting in ("labelMap", "encoding") else setting
+
 
 COLUMN_ROLES: Mapping[str, str] = {
     "messages": "Column with a conversation. The model learns the assistant's turns.",
@@ -164,8 +176,8 @@ class RecipeInfo:
         other_names: The columns that may have a role that is not named, besides its own name.
         usual_columns: What the recipe reads if no column is named, if that is more than these.
         settings: The fields of `spec.recipe` that the recipe knows besides `name` and `data`, and
-            `labelMap` of `data`, with their defaults. A default that the CRD has applies to every
-            recipe, because the API server fills it in.
+            `labelMap` and `encoding` of `data`, with their defaults. A default that the CRD has
+            applies to every recipe, because the API server fills it in.
         fewest_labels: How many `labels` the recipe needs, if it has that setting.
         has_tags: Whether the labels are kinds of entities, so that `labelMap` may also lead to the
             tags `O`, `B-<label>` and `I-<label>`.
@@ -254,6 +266,7 @@ _SHARED_SETTINGS: Mapping[str, Any] = {
     "loraAlpha": None,
     "targetModules": None,
     "loraLayers": None,
+    "encoding": None,
 }
 _LABEL_SETTINGS: Mapping[str, Any] = {**_SHARED_SETTINGS, "labels": None, "labelMap": None}
 

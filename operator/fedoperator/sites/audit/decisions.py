@@ -74,10 +74,12 @@ def _describe_person(spec: ConsentSpec) -> Entry:
 
 
 def _describe_mapping(give: SiteSettings) -> Entry:
-    """A summary of the owner's columns and labels for the log's table; `give` has all of them."""
+    """A summary of the owner's columns, labels and encoding for the log's table; `give` has all."""
     parts = [f"{role}={name}" for role, name in give.columns.list_pairs()] if give.columns else []
     if give.label_map:
         parts.append(f"{pluralize(len(give.label_map), 'word')} to labels")
+    if give.encoding:
+        parts.append(f"encoding {give.encoding}")
     return {"mapping": "; ".join(parts)} if parts else {}
 
 

@@ -12,6 +12,7 @@ from fedtrain.contract import TEXT_ENCODINGS
 
 NOT_ASCII = re.compile(r"[^\x00-\x7f]")
 LONE_IN_A_WORD = re.compile(r"(?<=[A-Za-z])[^\0-\x7f](?![^\0-\x7f])|(?<![^\0-\x7f]).(?=[A-Za-z])")
+SIMPLIFIED = re.compile(rb"[\xa1-\xa3\xb0-\xd7][\xa1-\xfe]")
 MIN_CHARACTERS = 10
 """Fewer different characters than this fit several encodings by chance."""
 
@@ -60,15 +61,22 @@ def _is_cyrillic(text: str, characters: list[str]) -> bool:
 
 
 def _is_gb18030(text: str, characters: list[str]) -> bool:
-    def is_common(character: str) -> bool:
-        code, traditional = character.encode("gb18030"), character.encode("cp950", "ignore")
-        is_simplified = re.match(rb"[\xa1-\xa3\xb0-\xd7][\xa1-\xfe]", code) is not None
-        return code[0] != code[-1] and (is_simplified or b"\xa4" <= traditional < b"\xc7")
+    def count_frequent(found: list[str]) -> tuple[int, int]:
+        """How many are frequent in simplified Chinese, and how many in either script."""
+        codes = ((c.encode("gb18030"), c.encode("cp950", "ignore")) for c in found)
+        kinds = [
+            (bool(SIMPLIFIED.match(gb)), b"\xa4" <= big5 < b"\xc7")
+            for gb, big5 in codes
+            if gb[0] != gb[-1]
+        ]
+        return sum(simplified for simplified, _ in kinds), sum(map(any, kinds))
 
-    # Windows-1252 has such pairs of bytes too: in a word (AÇÃO), or as a repeated sign (»»).
+    # Windows-1252 has such pairs of bytes too: in a word (AÇÃO), or as a repeated sign (»»). An
+    # accent and a letter (él) may be a traditional character, so those do not suffice.
     european = [c for c in LONE_IN_A_WORD.findall(text) if max(c.encode("gb18030")) >= 0xC0]
-    common = sum(map(is_common, characters)) - sum(map(is_common, european))
-    return common >= 0.6 * len(characters)
+    (simplified, either), by_chance = count_frequent(characters), count_frequent(european)
+    total = len(characters)
+    return simplified - by_chance[0] >= 0.3 * total and either - by_chance[1] >= 0.6 * total
 
 
 CODE_PAGES: dict[str, Callable[[str, list[str]], bool]] = {

@@ -73,7 +73,7 @@ def choose_encoding(
     if problem and not private and (stated or not keeps_old_reading):
         raise unreadable_error(location, problem)
     if problem:
-        notes.insert(0, f"warning: {location} is garbled or skipped, because {problem}")
+        notes.insert(0, f"warning: recipe.data.encoding: {location} is misread, because {problem}")
     elif encoding == WINDOWS and not stated:
         notes.append(f"{location} is not Unicode, and is read as Windows-1252")
     return encoding

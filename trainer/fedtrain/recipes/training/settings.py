@@ -4,9 +4,10 @@ import argparse
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import DOCUMENT_ROLE, EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES
+from fedtrain.contract import DOCUMENT_ROLE, EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES, name_field
 from fedtrain.errors import ContractError
 
 SCHEDULES = ("Constant", "Linear", "Cosine")
@@ -45,7 +46,7 @@ def parse_arguments(recipe: str, argv: Sequence[str] | None = None) -> argparse.
             "count": {"type": _parse_size},
         }
         how = kinds.get(option.kind, {"action": "append", "default": [], "metavar": "JSON"})
-        add(option.name, help=f"the value of recipe.{setting}", **how)
+        add(option.name, help=f"the value of recipe.{name_field(setting)}", **how)
     args = parser.parse_args(argv)
     for option in info.options.values():
         if option.kind in ("list", "map"):
@@ -106,6 +107,8 @@ class Tuning:
     quantization: str | None
     lora_alpha: float | None
     target_modules: tuple[str, ...]
+    adapter: Path | None = None
+    """An exported adapter, whose layers the model gets instead of those that the settings name."""
 
     def count_records(self, available: int) -> int:
         """How many records a round trains on at most, counting repeated ones."""

@@ -124,9 +124,14 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
         help="for a recipe, a word that your data uses for one of its labels; may be repeated",
     )
     parser.add_argument(
+        "--encoding",
+        metavar="NAME",
+        help="for a recipe, the encoding of your text files, such as gb18030 or windows-1251",
+    )
+    parser.add_argument(
         "--reset-mapping",
         action="store_true",
-        help="forget what you said earlier with --column and --map-label, which otherwise stays",
+        help="forget your earlier --column, --map-label and --encoding, which otherwise stay",
     )
     parsing.add_cluster_flags(parser)
     parser.add_argument(
@@ -203,6 +208,7 @@ def read_choices(options: argparse.Namespace) -> "Choices":
         one_record_per_person=options.one_record_per_person,
         columns=options.column,
         labels=options.map_label,
+        encoding=options.encoding,
         reset_mapping=options.reset_mapping,
         live_loss=options.live_loss,
     )

@@ -29,6 +29,7 @@ class Choices:
     one_record_per_person: bool = False
     columns: Sequence[str] = ()
     labels: Sequence[str] = ()
+    encoding: str | None = None
     reset_mapping: bool = False
     live_loss: bool | None = None
 
@@ -46,9 +47,11 @@ def apply(
     elif choices.one_record_per_person:
         spec = person.with_answer(consent, spec, Person(one_record_each=True))
     if choices.reset_mapping:
-        spec = spec.replace(give=spec.give.replace(columns=None, label_map=None))
+        spec = spec.replace(give=spec.give.replace(columns=None, label_map=None, encoding=None))
     if choices.columns or choices.labels:
         spec = mapping.with_mapping(consent, spec, choices.columns, choices.labels)
+    if choices.encoding is not None:
+        spec = mapping.with_encoding(consent, spec, choices.encoding)
     if choices.live_loss is not None:
         spec = specs.with_live_loss(consent, spec, choices.live_loss)
     if choices.data is None or on_cluster:

@@ -102,7 +102,7 @@ def read(
     for name in () if on_cluster else ("data", "base"):
         if (path := given[name]) and path.startswith("~/"):  # as a shell would
             given[name] = os.path.expanduser(path)
-    is_remapped = any(name == "labels" or name.startswith(_COLUMN) for name in edited)
+    is_remapped = any(name in ("labels", "encoding") or name.startswith(_COLUMN) for name in edited)
     mapped = now if is_remapped else {}
     chosen = choices.Choices(
         data=given["data"],
@@ -119,6 +119,7 @@ def read(
             for line in _split_lines(text)
         ],
         labels=_split_lines(mapped.get("labels", "")),
+        encoding=mapped.get("encoding", "").strip() or None,
         reset_mapping=is_remapped,
         live_loss=bool(edited[_LIVE_LOSS]) if _LIVE_LOSS in edited else None,
     )
@@ -220,6 +221,14 @@ def _list_fields(consent: Consent, spec: ConsentSpec, on_cluster: bool) -> Itera
         )
     if command is not None and _takes_answers(consent):
         yield from _list_recipe_fields(command, allow, give)
+    if command is not None and (consent.status.context or RequestContext()).can_set_encoding:
+        yield Field(
+            name="encoding",
+            label="Encoding of your text files",
+            hint="Such as gb18030, if they are not UTF-8, UTF-16 or Windows-1252.",
+            value=give.encoding or "",
+            is_folded=not give.encoding,
+        )
 
 
 def _list_recipe_fields(

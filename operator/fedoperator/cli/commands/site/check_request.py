@@ -107,7 +107,7 @@ def _format_report(
             *lines,
             f"The check of {options.name} has {verb}: {report.reason}: {report.message}",
         ]
-    given = {flag: getattr(options, flag) for flag in ("data", "base", "identity")}
+    given = {flag: getattr(options, flag) for flag in ("data", "base", "identity", "encoding")}
     flags = "".join(f" --{flag} {shlex.quote(text)}" for flag, text in given.items() if text)
     if options.person_column is not None:
         flags += f" --person-column={shlex.quote(options.person_column)}"

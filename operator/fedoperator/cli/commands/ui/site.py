@@ -33,6 +33,7 @@ _FIELDS = {
     "--ledger": "Privacy ledger",
     "--column": "Your column",
     "--map-label": "Your word",
+    "--encoding": "Encoding",
     "--live-loss": "Watching the loss",
 }
 """What a form calls the flags with which a message may begin."""

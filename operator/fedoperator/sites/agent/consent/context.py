@@ -44,6 +44,7 @@ class Coordinator:
             exposure=exposure,
             can_set_person=True,
             can_set_live_loss=True,
+            can_set_encoding=True,
         )
 
 

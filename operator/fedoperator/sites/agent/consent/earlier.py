@@ -15,6 +15,7 @@ _SETTINGS = {
     "person": "who counts as one person",
     "columns": "your columns",
     "label_map": "your words for the labels",
+    "encoding": "the encoding of your files",
     "base": "your copy of the base model",
     "base_folder": "your copy of the base model",
     "scratch": "the scratch claim",
@@ -90,6 +91,8 @@ def propose_spec(consent: Consent, last: Consent | None, until: datetime) -> Con
     context = consent.status.context or RequestContext()
     if not context.can_set_person:
         give = give.replace(person=None, columns=None, label_map=None)
+    if not context.can_set_encoding:
+        give = give.replace(encoding=None)
     if allow.base != old.base:
         give = give.replace(base=None, base_folder=None)
     if allow.roster is None:

@@ -1,4 +1,4 @@
-"""Reads the owner's names for a recipe's columns and labels from the options of a command."""
+"""Reads the owner's columns, labels and encoding for a recipe from the options of a command."""
 
 from collections.abc import Sequence
 
@@ -13,7 +13,7 @@ from fedoperator.sites import recipe_command
 from fedoperator.sites.agent.consent import recipe_text
 from fedoperator.sites.consent_check import Consent
 from fedoperator.sites.recipe_command import RecipeCommand
-from fedtrain.contract import RecipeInfo, merge_label_maps, normalize_label
+from fedtrain.contract import RecipeInfo, merge_label_maps, normalize_encoding, normalize_label
 
 
 def with_mapping(
@@ -40,6 +40,28 @@ def with_mapping(
         give = give.replace(columns=_add_columns(give.columns, columns, command.info))
     if labels:
         give = give.replace(label_map=_add_labels(give.label_map, labels, command))
+    if message := next(recipe_command.check_answers(spec.allow, give), None):
+        raise UsageError(message)
+    return spec.replace(give=give)
+
+
+def with_encoding(consent: Consent, spec: ConsentSpec, name: str) -> ConsentSpec:
+    """`spec` with the value of --encoding. Raises UsageError if the site could not follow it."""
+    assert spec.allow is not None
+    try:
+        give = spec.give.replace(encoding=normalize_encoding(name))
+    except ValueError as error:
+        raise UsageError(f"--encoding {error}") from error
+    if RecipeCommand.parse(spec.allow) is None:
+        raise UsageError(
+            f"{consent.name} does not ask for one of fedtrain's recipes, so its script decides "
+            "how it reads your files; leave out --encoding"
+        )
+    if not (consent.status.context or RequestContext()).can_set_encoding:
+        raise UsageError(
+            "the agent that recorded this request cannot set an encoding; upgrade the site and "
+            "wait for the next offer, or save your files as UTF-8"
+        )
     if message := next(recipe_command.check_answers(spec.allow, give), None):
         raise UsageError(message)
     return spec.replace(give=give)

@@ -50,6 +50,8 @@ def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> I
     assert allow is not None
     if (command := RecipeCommand.parse(allow)) is not None:
         yield from _describe_task(command, allow, on_cluster)
+        if names := command.with_answers(spec.give).list_values(RECIPE_OPTIONS["encoding"].name):
+            yield "Encoding", quote(names[-1]) + (" (yours)" if spec.give.encoding else "")
         yield "Columns", _describe_columns(command, spec.give)
         yield from _describe_labels(command, spec.give)
     elif any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
@@ -125,5 +127,7 @@ def _describe_lost_mapping(old: SiteSettings, new: SiteSettings) -> Iterator[Row
     kept = new.label_map or {}
     if entries := {word: to for word, to in (old.label_map or {}).items() if word not in kept}:
         lost.append(_list_entries(entries))
+    if old.encoding and not new.encoding:
+        lost.append(f"encoding {old.encoding}")
     if lost:
         yield "Mapping", f"This request cannot use your {', '.join(lost)}, which would be removed."
