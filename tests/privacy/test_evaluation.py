@@ -55,6 +55,9 @@ def test_counts_by_label_are_not_published(hospital, capfd):
     (output,) = hospital.federation.exchange.root.rglob("evaluation-1")
     assert [file.name for file in output.iterdir()] == ["receipt.json"]
     assert kept(hospital.federation.scratch)["metrics"] == counts.compute_scores()
+    (line,) = next(hospital.federation.scratch.rglob("labels.jsonl")).read_text().splitlines()
+    measles = {"label": "measles", "precision": 0.5, "recall": 1, "f1": 2 / 3, "support": 1}
+    assert json.loads(line)["labels"][0] == measles
     assert "measles" not in "".join(capfd.readouterr())
 
 

@@ -21,7 +21,7 @@ from fedoperator.api.base import (
     StatusModel,
 )
 from fedoperator.api.status import PersonalizedMetric, Spreads
-from fedtrain.contract import Role
+from fedtrain.contract import PACKED_LABELS_LIMIT, Role
 
 KIND = "FederatedRound"
 PLURAL = "federatedrounds"
@@ -179,6 +179,9 @@ class ScoringStatus(TaskStatus):
 
     before: Metrics = {}
     """For personalize, the scores over all records before the fine-tuning."""
+
+    labels: Annotated[str, Field(max_length=PACKED_LABELS_LIMIT)] | None = None
+    """For evaluate, the compressed counts behind the training's `status.labelScores`."""
 
 
 class Candidate(StatusModel):

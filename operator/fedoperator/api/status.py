@@ -17,6 +17,7 @@ from fedoperator.api.base import (
 )
 from fedoperator.api.baseline_status import Baselines
 from fedoperator.api.guarantee import GuaranteeStatus
+from fedoperator.api.label_scores import LabelScores
 
 MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
@@ -271,6 +272,10 @@ class TrainingStatus(StatusModel):
 
     from_counts: MetricNames = []
     """The metrics that are over all records, because they come from the sums of counts."""
+
+    label_scores: LabelScores | None = None
+    """Precision, recall and F1 of each label for the model of `metrics`, if those come from counts
+    by label. With a privacy budget, the participants keep theirs."""
 
     spread: Spreads = {}
     """For each metric in `metrics`, the evaluators with the worst and the best value."""

@@ -16,16 +16,18 @@ import yaml
 from pydantic import Field
 
 from fedoperator.api.base import StatusModel
+from fedoperator.api.label_scores import LabelScores
 from fedoperator.api.training import Training
 from fedoperator.cards import card_code
 from fedoperator.common import escape
 from fedoperator.rounds.totals import Totals
-from fedoperator.verdicts import gain, gain_text, guarantee
+from fedoperator.verdicts import by_label, gain, gain_text, guarantee
 from fedtrain.contract import (
     HEAD_CONFIG_FILE,
     HISTORY_FILE,
     MANIFEST_FILE,
     NO_PRIVACY,
+    REHEARSAL,
     SCHEMA_FILE,
     SHARED_NOISE_CONDITION,
     TrainingRecord,
@@ -115,12 +117,14 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
     """
     manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
     absent: list[str] = []
-    gains = None
+    gains = label_scores = None
     if isinstance(source, Training):
         if accepted := manifest.get("last_accepted"):
             absent = sorted(source.spec.by_name.keys() - accepted)
         if source.status.baselines and source.status.baselines.round == manifest["round"]:
             gains = gain.judge_training(source)
+        if source.status.evaluated_round == manifest["round"]:
+            label_scores = source.status.label_scores
         source = Origin.from_training(source, manifest["round"])
     history = _complete_history(folder, out, manifest, source)
     if (out / FILE).exists():
@@ -134,6 +138,7 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
         history=history,
         absent=absent,
         gains=gains,
+        label_scores=label_scores,
         code=card_code.choose_code(out, source.system_prompt if source else None),
         is_fine_tuned=(folder / _FINE_TUNING_METRICS).exists() and not manifest.get("accepted"),
     )
@@ -149,6 +154,7 @@ def render_card(
     history: Sequence[TrainingRecord] = (),
     absent: Sequence[str] = (),
     gains: gain.Gains | None = None,
+    label_scores: LabelScores | None = None,
     code: str | None = None,
     is_fine_tuned: bool = False,
 ) -> str:
@@ -199,6 +205,8 @@ def render_card(
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
         *_render_history([*earlier, own]),
     ]
+    if label_scores is not None and not is_fine_tuned:
+        lines += _render_labels(label_scores)
     if code is not None:
         lines.append(f"\nOpen it with:\n\n```python\n{code}\n```")
     if code is not None and is_adapter:
@@ -257,9 +265,16 @@ def _shares_noise(record: TrainingRecord) -> bool:
     return SHARED_NOISE_CONDITION in (record.privacy or "")
 
 
+def _render_labels(scores: LabelScores) -> Iterator[str]:
+    yield f"\n{by_label.TITLE}:\n"
+    yield format_row(by_label.list_headers(scores)) + "\n|---|---:|---:|---:|---:|"
+    yield from map(format_row, by_label.list_rows(scores))
+    yield from (f"\n{quote(note)}" for note in by_label.list_notes(scores))
+
+
 def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
     """The lines below the table: the earlier trainings, and how to read their guarantees."""
-    private = [one for one in history if one.privacy not in (None, NO_PRIVACY)]
+    private = [one for one in history if one.privacy not in (None, NO_PRIVACY, REHEARSAL)]
     if private and any(is_without_noise(one.privacy, one.round) for one in history[:-1]):
         yield f"\n**{guarantee.VOID}**"
     if earlier := history[:-1]:

@@ -20,6 +20,7 @@ from fedoperator.report.answers import gain, next_steps, presence, protection, r
 from fedoperator.report.markup import Raw, element
 from fedoperator.report.page_data import ReportData
 from fedoperator.report.sites_table import SiteView
+from fedoperator.verdicts import by_label
 
 _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 _FEW_PARTICIPANTS = 12
@@ -95,8 +96,12 @@ def _list_sections(
     else:
         yield "good", "Round by round", plots.render_progress(figures)
     is_small = len(training.spec.participants) <= _FEW_PARTICIPANTS
+    opened = {
+        "who": is_small,
+        "labels": bool(by_label.describe_untested(training.status.label_scores)),
+    }
     folds = [
-        markup.collapsible(title, inside, key=key, is_open=key == "who" and is_small)
+        markup.collapsible(title, inside, key=key, is_open=opened.get(key, False))
         for key, title, inside in _list_details(figures)
         if inside
     ]
@@ -105,6 +110,7 @@ def _list_sections(
 
 def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
     has_rounds = figures.records and not figures.training.spec.only_evaluates
+    yield "labels", by_label.TITLE, sections.render_labels(figures.training.status)
     if has_rounds and figures.trained:
         yield "who", "Participants", sections.render_participants(figures)
         yield "dropped", "Dropouts and retries", sections.render_dropouts(figures)

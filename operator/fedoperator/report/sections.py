@@ -3,10 +3,12 @@
 from collections.abc import Container, Iterator, Sequence
 
 from fedoperator.api.round import FederatedRound
+from fedoperator.api.status import TrainingStatus
 from fedoperator.common.formatting import format_bytes, format_ranges
 from fedoperator.report import baselines_table, dropouts, markup, scores_table, timing
 from fedoperator.report.markup import Cell, Code, Exact, Raw
 from fedoperator.report.page_data import MAX_ROUNDS, ReportData
+from fedoperator.verdicts import by_label
 
 
 def render_baselines(figures: ReportData) -> Raw:
@@ -27,6 +29,16 @@ def render_scores(figures: ReportData) -> Raw:
     headers = [found.headers[0], *(f"{head}#" for head in found.headers[1:])]
     table = markup.table("table-scores", scores_table.TITLE, headers, found.rows)
     return markup.join([table if found.rows else None, *map(markup.note, found.notes)])
+
+
+def render_labels(status: TrainingStatus) -> Raw:
+    """The scores of each label as HTML; empty if the status has none."""
+    if (scores := status.label_scores) is None:
+        return Raw()
+    name, *numbers = by_label.list_headers(scores)
+    headers, title = [name, *(f"{head}#" for head in numbers)], by_label.TITLE + status.metrics_note
+    table = markup.table("table-labels", title, headers, by_label.list_rows(scores))
+    return markup.join([table, *map(markup.note, by_label.list_notes(scores))])
 
 
 def render_timing(figures: ReportData) -> Raw:

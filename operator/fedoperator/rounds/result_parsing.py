@@ -11,6 +11,7 @@ from fedoperator.api.round import (
     AggregationStats,
     Candidate,
     Range,
+    ScoringStatus,
     TaskStatus,
 )
 from fedoperator.api.training import TrainingSpec
@@ -30,6 +31,8 @@ def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = No
     `budget` reports neither metrics nor a duration."""
     if "before" in type(task).model_fields:
         task = task.replace(before=parse_metrics(result.get("before")))
+    if isinstance(task, ScoringStatus) and contract.LabelTable.unpack(result.get("labels")):
+        task = task.replace(labels=result["labels"])
     return task.with_state(
         "Reported",
         samples=parse_count(result.get("samples")),
@@ -60,6 +63,8 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
         "colluders": parse_count,
         contract.WITHOUT_NOISE_KEY: _parse_flag,
     }
+    if role is Role.SCORE:
+        readers = {**readers, "labels": str}
     return {name: read(result[name]) for name, read in readers.items() if name in result}
 
 

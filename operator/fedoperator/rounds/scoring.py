@@ -6,6 +6,7 @@ counts, a task of the aggregator computes the scores. If it fails, the totals ar
 
 from collections.abc import Sequence
 
+from fedoperator.api.label_scores import LabelScores
 from fedoperator.api.round import FederatedRound, RoundStatus, ScoringStatus, TaskStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first
@@ -55,6 +56,11 @@ def find_scores(status: RoundStatus, role: Role, *, before: bool = False) -> dic
     task = _find(status, role)
     scores = {} if task is None else task.before if before else task.metrics
     return {name: value for name, value in scores.items() if name in COUNTED_METRICS}
+
+
+def find_label_scores(status: RoundStatus) -> LabelScores | None:
+    task = _find(status, Role.EVALUATE)
+    return None if task is None else LabelScores.unpack(task.labels)
 
 
 def explain_means(status: RoundStatus) -> list[str]:

@@ -33,6 +33,7 @@ from fedoperator.rounds import (
     privacy_budget,
     quarantine,
     quorum,
+    scoring,
     secagg,
 )
 from fedoperator.rounds.context import Context
@@ -162,6 +163,7 @@ def _metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
         found["evaluated_round"] = evaluated[-1].spec.round
         found["metrics"] = evaluated[-1].status.metrics
         found["from_counts"] = evaluated[-1].status.from_counts
+        found["label_scores"] = scoring.find_label_scores(evaluated[-1].status)
         found["spread"] = evaluated[-1].status.spread
     return found | {"evaluations": _list_evaluations(training, evaluated) or None}
 

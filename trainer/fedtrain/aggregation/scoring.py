@@ -13,6 +13,8 @@ from fedtrain.aggregation.storage import safe_remove
 from fedtrain.contract import (
     COUNTS_FILE,
     COUNTS_SIZE_LIMIT,
+    LabelCounts,
+    LabelTable,
     Message,
     Role,
     ScoreTask,
@@ -29,6 +31,7 @@ _OWN_FAULTS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES)
 
 def compute_totals(task: ScoreTask, root: Path) -> Message:
     """Report the scores as `metrics`, and those from before a fine-tuning as `before`.
+    An evaluation also gets those of each label.
 
     Raises DataError (CountsInvalid) rather than leave out a participant, and OSError.
     """
@@ -48,7 +51,10 @@ def compute_totals(task: ScoreTask, root: Path) -> Message:
             others = f" to those of {task.candidates[0][0]}" if sums else ""
             message = f"the counts of {name} cannot be added{others}: {error}"
             raise DataError("CountsInvalid", message) from error
-    return Message(result={part: counts.compute_scores() for part, counts in sums.items()})
+    result = {part: counts.compute_scores() for part, counts in sums.items()}
+    if role is Role.EVALUATE and isinstance(sums.get("metrics"), LabelCounts):
+        result["labels"] = LabelTable.from_counts(sums["metrics"]).pack()
+    return Message(result=result)
 
 
 def _read(root: Path, folder: str, file: str) -> str:

@@ -130,8 +130,8 @@ class LabelCounts:
         """
         columns = self.true_positives, self.false_positives, self.false_negatives
         rows = [r for r in zip(*columns, strict=True) if any(r) or self.kind == "multi_label"]
-        micro = _score_label(*map(sum, columns))
-        each = [_score_label(*row) for row in rows]
+        micro = score_label(*map(sum, columns))
+        each = [score_label(*row) for row in rows]
         macro = [_divide(sum(scores[i] for scores in each), len(each)) for i in range(3)]
         precision, recall, _ = macro if self.kind == "single_label" else micro
         accuracy = {"accuracy": (self.correct or 0) / self.total} if self.total else {}
@@ -139,10 +139,10 @@ class LabelCounts:
         return {**accuracy, "precision": precision, "recall": recall, **f1}
 
 
-def _score_label(right: int, wrong: int, missed: int) -> list[float]:
+def score_label(right: int, wrong: int, missed: int) -> tuple[float, float, float]:
     """Precision, recall and F1."""
     f1 = _divide(2 * right, 2 * right + wrong + missed)
-    return [_divide(right, right + wrong), _divide(right, right + missed), f1]
+    return _divide(right, right + wrong), _divide(right, right + missed), f1
 
 
 def _divide(part: float, whole: int) -> float:

@@ -175,12 +175,13 @@ class Message:
         result: the results by name. INIT reports digest, size and base_model; TRAIN digest,
             samples, steps, seconds, metrics and epsilon; EVALUATE and ALONE samples and metrics;
             PERSONALIZE samples, seconds, metrics and before. These three add `counts: true` if they
-            published counts, and SCORE reports metrics and before. AGGREGATE reports digest,
-            verdicts, reasons, details, filled, bytes, seconds, peakMemory, residual, exchangeFree,
-            exchangeSize, spread, norms, cosines, and for sealed updates meanNorm, the L2 norm of
-            their mean. So that a thousand fit, `verdicts` has one character for each candidate: a
-            dot if it was accepted, otherwise a key of `reasons`. TRAIN adds the minimum and the
-            colluders of a roster for shared noise, and INIT may add `withoutNoise: true`.
+            published counts, and SCORE reports metrics, before and labels, which is a packed
+            `LabelTable`. AGGREGATE reports digest, verdicts, reasons, details, filled, bytes,
+            seconds, peakMemory, residual, exchangeFree, exchangeSize, spread, norms, cosines, and
+            for sealed updates meanNorm, the L2 norm of their mean. So that a thousand fit,
+            `verdicts` has one character for each candidate: a dot if it was accepted, otherwise a
+            key of `reasons`. TRAIN adds the minimum and the colluders of a roster for shared noise,
+            and INIT may add `withoutNoise: true`.
     """
 
     reason: str = "Completed"

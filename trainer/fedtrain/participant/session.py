@@ -314,7 +314,7 @@ class Session:
             submission = replace(submission, seconds=time.monotonic() - started)
         else:
             _check_evaluate(evaluate)
-            numbers = attrgetter("metrics", "samples")
+            numbers = attrgetter("metrics", "samples", "counts")
             evaluate_locally(task, self.ranks, lambda: numbers(self._measure(evaluate)))
             submission = Submission(samples=0, metrics={})
         receipt = self.ranks.on_rank_zero(lambda: self.store.publish_evaluation(submission))

@@ -2,6 +2,7 @@
 
     $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/metrics.jsonl        of training
     $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/evaluations.jsonl    of evaluations
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/labels.jsonl         of each label
 
 Metrics have no noise, so they belong neither in the receipt nor in the log, which the coordinator
 can read if the participant trains in the coordinator's cluster.
@@ -14,18 +15,28 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from fedtrain.checkpoint import round_state
-from fedtrain.contract import LEDGER_ENV, LOCAL_RESULT_FILES, ParticipantTask, Role
+from fedtrain.contract import (
+    LEDGER_ENV,
+    LOCAL_RESULT_FILES,
+    Counts,
+    LabelCounts,
+    LabelTable,
+    ParticipantTask,
+    Role,
+)
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.supervisor import owner_notes, trial_notes
 
-METRICS_FILE = "metrics.jsonl"
+METRICS_FILE, LABELS_FILE = "metrics.jsonl", "labels.jsonl"
 
 
 def evaluate_locally(
-    task: ParticipantTask, ranks: SyncedRanks, measure: Callable[[], tuple[dict[str, float], int]]
+    task: ParticipantTask,
+    ranks: SyncedRanks,
+    measure: Callable[[], tuple[dict[str, float], int, Counts | None]],
 ) -> None:
-    """Save what `measure` returns (metrics and samples), or else its error; collective.
+    """Save what `measure` returns (metrics, samples and counts), or else its error; collective.
 
     An evaluation spends no budget, so whether it failed must not show. A trial raises the error,
     because only the data's owner sees it.
@@ -34,7 +45,9 @@ def evaluate_locally(
     metrics: dict[str, float] = {}
     samples, own = 0, ""
     try:
-        metrics, samples = measure()
+        metrics, samples, counts = measure()
+        if isinstance(counts, LabelCounts) and ranks.rank == 0:
+            _save_labels(task, counts)
     except BaseException as raised:  # sys.exit(), and a panic in a tokenizer, are no Exception
         if trial_notes.is_trial() or isinstance(raised, KeyboardInterrupt):
             raise
@@ -83,6 +96,12 @@ def _save(
     )
     what = "metrics and errors" if is_evaluation else "metrics"
     ranks.log(f"{what} stay at this participant, in {file}")
+
+
+def _save_labels(task: ParticipantTask, counts: LabelCounts) -> None:
+    rows = [row._asdict() for row in LabelTable.from_counts(counts).list_rows()]
+    line = {"round": task.round, "attempt": task.attempt, "labels": rows}
+    round_state.append(task, LABELS_FILE, json.dumps(line) + "\n")
 
 
 def _check_scratch(task: ParticipantTask) -> None:

@@ -36,7 +36,7 @@ from fedoperator.rounds import (
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
-from fedoperator.verdicts import direction, guarantee
+from fedoperator.verdicts import by_label, direction, guarantee
 from fedtrain.contract import Role, describe_shared_noise, format_epsilon
 
 _MAX_ROUNDS = 10
@@ -45,6 +45,7 @@ _MAX_BUDGETS = 10
 _MAX_EVENTS = 10
 _MAX_ABANDONED = 3
 _MAX_SITES = 20
+_MAX_LABELS = 20
 _EVENT_FIELDS = ("lastTimestamp", "type", "reason", "message")
 
 
@@ -64,7 +65,8 @@ def add_parser(commands: parsing.Commands) -> None:
     describe.add_argument(
         "--all",
         action="store_true",
-        help=f"show all rounds and sites (default: {_MAX_ROUNDS} and {_MAX_SITES})",
+        help=f"show all rounds, sites and labels (default: {_MAX_ROUNDS}, {_MAX_SITES} and "
+        f"{_MAX_LABELS})",
     )
     private_scores.add_flag(describe)
     describe.set_defaults(act=run)
@@ -99,6 +101,7 @@ def run(options: argparse.Namespace) -> int:
     limit = len(training.spec.participants) if options.all else _MAX_SITES
     for line in scores_table.format_lines(scores_table.tabulate(training, records), limit):
         print(line)
+    _print_labels(training.status, show_all=options.all)
     _print_sites(sites, len(sites) if options.all else _MAX_SITES)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
     _print_section(("round", "missing", "reason", "message"), lost)
@@ -129,6 +132,21 @@ def _print_section(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> 
     if rows:
         print()
         table.print_table(headers, rows)
+
+
+def _print_labels(status: TrainingStatus, *, show_all: bool) -> None:
+    if (scores := status.label_scores) is None:
+        return
+    hidden = not show_all and len(scores.labels) > _MAX_LABELS
+    if hidden:
+        worst = sorted(scores.labels, key=lambda one: (not one.support, one.f1))
+        scores = scores.replace(labels=worst[:_MAX_LABELS])
+    print(f"\n{by_label.TITLE}{status.metrics_note}:")
+    table.print_table(by_label.list_headers(scores), by_label.list_rows(scores))
+    for note in by_label.list_notes(scores):
+        print(escape.line(note))
+    if hidden:
+        print("--all shows more.")
 
 
 def _print_sites(sites: Sequence[SiteView], limit: int) -> None:
@@ -236,7 +254,7 @@ def _describe_budget(training: Training, last: FederatedRound) -> Iterator[tuple
     if spec.budget is None:
         return
     yield "Budget", f"epsilon {spec.budget.epsilon:.15g} per person at delta {spec.budget.delta:g}"
-    if spec.shares_noise:
+    if spec.shares_noise and not spec.is_rehearsal:
         yield "Guarantee", describe_shared_noise()
     ranked = sorted(privacy_budget.epsilons(spec, last).items(), key=lambda item: -item[1])
     spent = [f"{name} {format_epsilon(epsilon)}" for name, epsilon in ranked]
