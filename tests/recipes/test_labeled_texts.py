@@ -71,9 +71,9 @@ def test_a_cell_that_looks_like_python_causes_no_warning_that_quotes_it(tmp_path
 
 @pytest.mark.parametrize("for_owner", [False, True])
 def test_only_the_owner_learns_the_unknown_labels(tmp_path, for_owner):
-    rows, lines = [{"text": "a", "label": "secret" if n < 2 else "1"} for n in range(50)], []
-    assert len(read(tmp_path, rows, log=lines.append, for_owner=for_owner)) == 48
-    assert ("'secret' (2)" in "\n".join(lines)) == ("secret" in "\n".join(lines)) == for_owner
+    rows, lines = [{"text": "a", "label": "secret" if n < 1 else "1"} for n in range(50)], []
+    assert len(read(tmp_path, rows, log=lines.append, for_owner=for_owner)) == 49
+    assert ("'secret' (1)" in "\n".join(lines)) == ("secret" in "\n".join(lines)) == for_owner
 
 
 def test_another_map_replaces_the_cached_labels(tmp_path):

@@ -22,6 +22,7 @@ from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.supervisor import outcome
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, ORDINARY, PATIENTS, watch_steps
+from tests.support.recipes import classifier
 from tests.support.recipes.classifier import LABELS, ClassifierSite
 from tests.support.recipes.sft import TEMPLATE, Site, a_tokenizer, limit_memory
 
@@ -153,6 +154,9 @@ def test_unusable_labels_and_long_texts_change_nothing(
     tmp_path, monkeypatch, capfd, words, header, odd
 ):
     site, words = ClassifierSite(tmp_path, monkeypatch), (f"--labels={json.dumps(LABELS)}", *words)
+    tokenizer = classifier.a_tokenizer()
+    tokenizer.unk_token = "w0"
+    tokenizer.save_pretrained(site.base)
     if b"token" in header:
         site.kind = TokenClassification
         Site.begin(site, *words)
@@ -171,3 +175,19 @@ def test_unusable_labels_and_long_texts_change_nothing(
     assert "skipped 3," in log.read_text()
     # A text is cut, or split into windows, which the log counts if there is no budget.
     assert run(table + b"x," + b"w6 " * 200 + b",w11\n", noise=-1) == without
+    # Without a budget, the first three rows fail the task, and the others draw warnings.
+    skipped = b"x,w5,secret\ny,w5,secret\nNA,w5,w12\n"
+    assert run(skipped + table + b"z,w5,w11\nz2," + b"new " * 30 + b",w10\n", noise=-2) == without
+    (log,) = site.federation.scratch.rglob("data.log")
+    for told in ("w11 (1)", "recurs", "only skipped records have w12", "with different labels"):
+        assert told in log.read_text()
+    assert "warning: recipe.data.files: the tokenizer does not know" in log.read_text()
+    assert "w5" in (log.parent / "tokens/training-records.txt").read_text()
+    assert (log.parent / "labels.jsonl").exists()
+    site.patch.setattr(site.kind, "preview", fail_on_a_record)
+    assert run(table) == without
+
+
+def fail_on_a_record(recipe, record):
+    print(record)
+    raise ValueError(record)

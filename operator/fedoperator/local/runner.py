@@ -1,6 +1,7 @@
 """The loop of `fedtrain run`: observe the processes, call `decide`, carry out its plan, wait."""
 
 import math
+import os
 import shlex
 import signal
 import time
@@ -21,11 +22,13 @@ from fedoperator.local import (
     console,
     earlier_run,
     ledgers,
+    project_folders,
     rosters,
     site_wait,
     validation,
 )
 from fedoperator.local.console import Console
+from fedoperator.local.data_warnings import DataWarnings
 from fedoperator.local.participant_edits import ParticipantWatcher
 from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.suspension import SuspensionWatcher
@@ -43,6 +46,7 @@ from fedoperator.runtime.gateway.gateway_process import GatewayAddress, GatewayP
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
+from fedoperator.verdicts import by_label
 from fedtrain.contract import Role
 
 RESUME_HINT = "rerun the same command to resume"
@@ -91,7 +95,16 @@ class RunOptions:
 
 def run(options: RunOptions) -> int:
     """Run the training to its end; returns the exit code. Raises UsageError."""
+    # Refuse an invalid training file before making the --out folder.
+    spec = validation.validate_training(options.document, None).spec
+    if is_project := project_folders.is_project(options.document):
+        options = replace(
+            options,
+            claims={**project_folders.find_claims(spec, options.scripts), **options.claims},
+            secrets={**project_folders.find_secrets(spec, options.scripts), **options.secrets},
+        )
     folder = RunDir(options.out.resolve())
+    is_new = not os.path.lexists(folder.root)
     machine = Machine(
         folder=folder,
         scripts=options.scripts,
@@ -99,12 +112,12 @@ def run(options: RunOptions) -> int:
         secrets=options.secrets,
         gpus=gpu_discovery.find_gpus(),
     )
-    # Refuse an invalid training file before making the --out folder.
-    spec = validation.validate_training(options.document, None).spec
     keys = validation.read_site_keys(options.sites)
     if options.gateway is not None:
         validation.check_sites(spec, keys)
     with folder.lock():
+        if is_project and is_new:  # the token caches can be decoded back into text
+            (folder.root / ".gitignore").write_text("*\n")
         suspension = SuspensionWatcher(folder, options.file, in_file=spec.suspend)
         old = folder.read_training()
         training = validation.validate_training(suspension.apply_to(options.document, old), old)
@@ -118,6 +131,7 @@ def run(options: RunOptions) -> int:
         if training.spec.model.hub is not None and not training.status.terminal:
             training = _fetch_base_model(training, folder, options)
         folder.write_training(training)
+        folder.record_claimed_base(training, machine.claims)
         suspension.record()
         executor = Executor(folder, machine, options.jobs, gateway)
         executor.recover()
@@ -187,6 +201,7 @@ class Runner:
         self._executor = executor
         self._tracker = tracking
         self._console = output
+        self._data_warnings = DataWarnings(folder, training)
         self._rounds: dict[int, FederatedRound] = {}
         self._sites: list[SiteView] = []
         self._sites_read_at = -math.inf
@@ -214,6 +229,8 @@ class Runner:
             self._console.info(f"resuming at round {status.round}")
         while not signals.received:
             changed = self._executor.poll()
+            for warning in self._data_warnings.read_new(self._training):
+                self._console.warn(warning)
             self._training = self.apply_edits(self._suspension.update(self._training))
             plan = self._decide()
             changed |= self._commit(plan)
@@ -361,6 +378,8 @@ class Runner:
             places = console.format_answers(training, folder)
             places += console.format_details_hint(training, shlex.quote(str(folder.root)))
             result = console.format_result(training, folder.exchange, last, own, places)
+            if untested := by_label.describe_untested(status.label_scores):
+                self._console.warn(f"warning: {untested}")
             self._console.print_result(result)
             return 0
         if status.phase == "Failed":

@@ -8,6 +8,9 @@ from typing import Self
 RECORD_COUNTS_FILE = "records.json"
 """File in `FEDTRAIN_LEDGER` with the `RecordCounts` of a task that has a privacy budget."""
 
+DATA_LOG = "data.log"
+"""File in a participant's scratch folder that tells the owner how a recipe has read the data."""
+
 EVALUATION_ERROR_FILE = "error.txt"
 """File in `FEDTRAIN_LEDGER` with the error of a task that is only acknowledged."""
 

@@ -6,8 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.record_types import Location, UnusableRecord
+from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord
 
+WARNING = "warning: "
+"""A remark may begin with this, and its line in the log then does."""
 POSITION = re.compile(r" at character \d+")
 
 
@@ -26,6 +28,8 @@ class Counts:
     cut: int = 0
     held_out: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
+    left_out: Counter[str] = field(default_factory=Counter)
+    """Those of `skipped` that are not damaged, but rejected or not annotated."""
     remarks: Counter[str] = field(default_factory=Counter)
     first: dict[str, str] = field(default_factory=dict)
 
@@ -36,20 +40,25 @@ class Counts:
     def skip(self, location: Location, problem: UnusableRecord) -> None:
         kind = POSITION.sub("", str(problem))
         self.skipped[kind] += 1
+        if isinstance(problem, LeftOut):
+            self.left_out[kind] += 1
         self.first.setdefault(kind, f"{location}: {problem}")
 
     def remark(self, location: Location, remarks: Iterable[str]) -> None:
         for remark in remarks:
             self.remarks[remark] += 1
-            self.first.setdefault(remark, f"{location}: the record {remark}")
+            level = WARNING if remark.startswith(WARNING) else ""
+            line = f"{level}{location}: the record {remark.removeprefix(level)}"
+            self.first.setdefault(remark, line)
 
     def check(self) -> None:
         """Raise a `DataError` if there are no records, or more than a few are unusable."""
-        if self.skipped.total() > count_tolerated(self.read):
+        unusable = self.skipped - self.left_out if self.used else self.skipped
+        if unusable.total() > count_tolerated(self.used + unusable.total()):
             raise DataError(
                 "UnusableRecords",
-                f"{self.source}: {self.skipped.total()} of {self.read} records are unusable: "
-                + "; ".join(self._list_causes(self.skipped)[:3]),
+                f"{self.source}: {unusable.total()} of {self.read} records are unusable: "
+                + "; ".join(self.list_causes(unusable)[:3]),
             )
         if not self.used:
             raise DataError("NoSamples", f"{self.source}: the files have no records")
@@ -64,10 +73,10 @@ class Counts:
         )
         if self.held_out:
             summary += f", held out {self.held_out}"
-        skipped = (f"skipped {cause}" for cause in self._list_causes(self.skipped))
-        return [summary, *skipped, *self._list_causes(self.remarks)]
+        skipped = (f"skipped {cause}" for cause in self.list_causes(self.skipped))
+        return [summary, *skipped, *self.list_causes(self.remarks)]
 
-    def _list_causes(self, kinds: Counter[str]) -> list[str]:
+    def list_causes(self, kinds: Counter[str]) -> list[str]:
         return [
             self.first[kind] + (f" (and {count - 1} more like it)" if count > 1 else "")
             for kind, count in kinds.most_common()

@@ -35,6 +35,7 @@ class Encoded:
         rows: One sequence, or several that each have a label for every token.
         key: The text whose hash decides whether a record without a person is held out.
         content: All values that decide the rows, by which copies of the record are recognized.
+        labels: The position in `Encoder.label_names` of each of its labels or entities.
         was_cut: Whether the end of the record is missing.
         extra: Numbers for the recipe's own evaluation, which the model does not get.
         remarks: What the log should count, each completing "the record ..." without quoting it.
@@ -44,6 +45,7 @@ class Encoded:
     rows: Sequence[Row]
     key: str
     content: Sequence[str]
+    labels: Sequence[int] = ()
     was_cut: bool = False
     extra: Integers = ()
     remarks: Sequence[str] = ()
@@ -58,6 +60,16 @@ class Encoder(ABC):
 
     extensions: Sequence[str] = ()
     """File extensions that only `read_file` knows."""
+
+    unread_formats = ""
+    """Well-known formats that lack the columns, for the error."""
+
+    label_names: Sequence[str] = ()
+    """The recipe's labels, if it has any. They are kinds of entities if `has_entities`."""
+    has_entities = False
+
+    unknown_token: int | None = None
+    """The result of `find_unknown_token` for the encoder's tokenizer."""
 
     @abstractmethod
     def describe(self) -> object:
@@ -74,12 +86,16 @@ class Encoder(ABC):
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
         """Encode the values that `columns` picked. Raises UnusableRecord."""
 
+    def find_label(self, word: str) -> int | None:
+        """The position in `label_names` of the label that a word in a file stands for, if any."""
+        return None
+
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
         """Lines for the log about records with the roles `used` and well-known `unused` columns."""
         return iter(())
 
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
-        """A JSON record with its columns at the top level, if some tool nests them."""
+        """A record or a `TableRow` with plain columns, if some tool nests or spreads them."""
         return record
 
     def read_file(
@@ -91,6 +107,12 @@ class Encoder(ABC):
     def has_sentences(self, path: Path) -> bool:
         """Whether the top of a file shows that its records are sentences, with no person column."""
         return False
+
+
+def find_unknown_token(tokenizer: Tokenizer) -> int | None:
+    """The token for text that the vocabulary lacks. GPT-2 lacks none, and names its EOS token."""
+    unknown: int | None = tokenizer.unk_token_id
+    return None if unknown == getattr(tokenizer, "eos_token_id", None) else unknown
 
 
 def describe_tokenizer(tokenizer: Tokenizer) -> str:

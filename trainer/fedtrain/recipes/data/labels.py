@@ -1,6 +1,8 @@
 """Matches the words in a participant's files with the labels that the manifest lists."""
 
+import difflib
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -20,9 +22,18 @@ class UnknownLabel(UnusableRecord):
 
 
 class Labels:
-    """The position of each word in `names`, directly or through `label_map`, which wins."""
+    """The position of each word in `names`, directly or through `label_map`, which wins.
 
-    def __init__(self, names: Sequence[str], label_map: Mapping[str, str]) -> None:
+    With `folds_width`, a word that is unknown may also match in full-width letters, or without.
+    """
+
+    def __init__(
+        self, names: Sequence[str], label_map: Mapping[str, str], *, folds_width: bool = False
+    ) -> None:
+        self._narrow: Labels | None = None
+        if folds_width:
+            pairs = {_narrow(word): _narrow(label) for word, label in label_map.items()}
+            self._narrow = Labels([_narrow(name) for name in names], pairs)
         self._positions = {normalize_label(name): at for at, name in enumerate(names)}
         self._map = {
             normalize_label(word): normalize_label(label) for word, label in label_map.items()
@@ -37,7 +48,12 @@ class Labels:
         number = _WHOLE_NUMBER.fullmatch(folded)
         if number and folded not in self._map and folded not in self._positions:
             folded = number[1]
-        return self._positions.get(self._map.get(folded, folded))
+        found = self._positions.get(self._map.get(folded, folded))
+        return self._narrow.find(_narrow(word)) if found is None and self._narrow else found
+
+
+def _narrow(word: str) -> str:
+    return unicodedata.normalize("NFKC", word)
 
 
 class UnknownLabels:
@@ -51,6 +67,22 @@ class UnknownLabels:
             word = problem.word.strip()[:_MAX_LENGTH]
             if word in self._words or len(self._words) < _MAX_KEPT:
                 self._words[word] += 1
+
+    def count_repeated(self) -> int:
+        """The number of records with an unknown label that recurs, as a typo would not."""
+        folded = Counter[str]()
+        for word, count in self._words.items():
+            folded[normalize_label(word)] += count
+        return sum(count for count in folded.values() if count > 1)
+
+    def guess_meanings(self, names: Sequence[str]) -> list[str]:
+        """The `names` that the unknown labels resemble most, such as `positive` for `pos`."""
+        known = {normalize_label(name): name for name in names}
+        return [
+            known[match]
+            for word, _ in self._words.most_common(_MAX_SHOWN)
+            for match in difflib.get_close_matches(normalize_label(word), known, n=1, cutoff=0.5)
+        ]
 
     def describe(self) -> Iterator[str]:
         if self._words:

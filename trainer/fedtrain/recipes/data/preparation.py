@@ -3,7 +3,7 @@
 import contextlib
 import json
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,9 +19,7 @@ from fedtrain.recipes.data.files import find_files
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
 from fedtrain.recipes.data.record_types import Location, unreadable_error
-from fedtrain.recipes.data.tokenizing import FILES, TEST_FILES, TokenizePass
-
-Log = Callable[[str], None]
+from fedtrain.recipes.data.tokenizing import FILES, TEST_FILES, Log, TokenizePass
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +48,13 @@ def prepare(
 
 
 def prepare_splits(
-    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, *, log: Log = log
+    folder: Path,
+    options: DataOptions,
+    encoder: Encoder,
+    cache: Path,
+    *,
+    log: Log = log,
+    tell_owner: Log = lambda _: None,
 ) -> tuple[Split | None, Split | None]:
     """Return the splits for training and for testing, each None if `options` do not ask for it.
 
@@ -62,14 +66,18 @@ def prepare_splits(
         encoder: The recipe's, which turns a record into tokens.
         cache: A folder for the tokens, which are reused while files, options and encoder stay
             the same, and replaced otherwise.
-        log: Gets the lines that say how many records were read, skipped and cut.
+        log: Gets the lines that say how many records were read, skipped and cut, and with which
+            labels.
+        tell_owner: Gets the lines that quote the files, and the details of an error. With
+            `options.for_owner`, they go to `log` instead.
 
     Raises:
         ContractError: The tokenizer or its chat template does not work.
         DataError: A file cannot be read, or without a budget, more than a few records are unusable.
     """
     try:
-        return _prepare(folder, options, encoder, cache, log)
+        tell_owner = log if options.for_owner else tell_owner
+        return _prepare(folder, options, encoder, cache, log, tell_owner)
     except FedtrainError as error:
         # A parser's exception holds the text that it failed on, and `from None` only hides it.
         # Raised outside of this block, the copy has no context.
@@ -78,7 +86,7 @@ def prepare_splits(
 
 
 def _prepare(
-    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, log: Log
+    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, log: Log, tell_owner: Log
 ) -> tuple[Split | None, Split | None]:
     if options.private:
         encoder.rehearse()
@@ -90,17 +98,19 @@ def _prepare(
         files = [name for name in files if (folder / name).resolve() not in tested]
     if options.files and not files:
         raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
-    settings, lines = tokenizing.describe(), list[str]()
+    settings, lines, quotes = tokenizing.describe(), list[str](), list[str]()
 
     def load(source: str, names: Sequence[str]) -> tuple[Split, Split]:
         def build(entry: Path) -> None:
-            (entry / "log.json").write_text(json.dumps(tokenizing.write(entry, source, names)))
+            result = tokenizing.write(entry, source, names, tell_owner)
+            (entry / "log.json").write_text(json.dumps(result))
 
         with _reading(folder):
             key = _hash_files(folder, names, settings)
         with open_entry(cache / source.rpartition(".")[2], key, build) as entry:
-            skipped, logged = json.loads((entry / "log.json").read_text())
+            skipped, logged, quoted = json.loads((entry / "log.json").read_text())
             lines.extend(logged)
+            quotes.extend(quoted)
             kept, held = (Split(TokenDataset(entry / name), skipped) for name in ("kept", "held"))
         return kept, held
 
@@ -109,6 +119,8 @@ def _prepare(
     if os.environ.get("RANK", "0") == "0":
         for line in [*lines, *_describe("training", training), *_describe("testing", tests)]:
             log(line)
+        for line in quotes:
+            tell_owner(line)
     return training, tests
 
 

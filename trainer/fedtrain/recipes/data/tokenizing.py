@@ -1,7 +1,7 @@
 """One pass over a group of files, which writes the tokens and the person of each usable record."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,6 +11,7 @@ from fedtrain.recipes.data import people
 from fedtrain.recipes.data.cache import write_tokens
 from fedtrain.recipes.data.column_report import ColumnReport
 from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.content_report import ContentReport, join_first
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.files import read_file
@@ -20,16 +21,18 @@ from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import (
     DamagedRecord,
     Document,
+    LeftOut,
     Location,
     Record,
     UnusableRecord,
     try_record,
 )
 from fedtrain.recipes.data.values import join_context, read_text
-from fedtrain.supervisor import trial_notes
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
 MAX_NOTES = 10
+
+Log = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,30 +45,44 @@ class _Encoded:
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, encoder: Encoder) -> None:
         self._folder, self._options, self._encoder = folder, options, encoder
-        self._columns = Columns(options.columns, encoder.shapes, encoder.flatten, options.context)
+        self._columns = Columns(
+            options.columns,
+            encoder.shapes,
+            encoder.flatten,
+            options.context,
+            unread=encoder.unread_formats,
+        )
 
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
         chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
         return json.dumps([VERSION, chosen, self._encoder.describe()], sort_keys=True)
 
-    def write(self, entry: Path, source: str, names: Sequence[str]) -> tuple[int, list[str]]:
+    def write(
+        self, entry: Path, source: str, names: Sequence[str], tell_owner: Log
+    ) -> tuple[int, list[str], list[str]]:
         """Write the splits `kept` and `held` into `entry`.
 
-        Returns the number of skipped records, and the lines for the log. `source` is the field
-        that matched the files `names`.
+        Returns the number of skipped records, the lines for the log, and those that only the owner
+        of the data may see. Before an error about the records, `tell_owner` gets its details.
+        `source` is the field that matched the files `names`.
         """
         options, counts, notes = self._options, Counts(source, len(names)), list[str]()
         known, unknown = people.People(names), UnknownLabels()
         report = ColumnReport(self._columns, self._encoder, for_owner=options.for_owner)
+        contents, only_left_out = ContentReport(source, self._encoder), dict[str, bool]()
         with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
             for name in names:
                 for record in self._read(name, notes):
                     report.add(record)
                     found = self._try_to_encode(record)
+                    is_left_out = isinstance(found, LeftOut)
+                    only_left_out[name] = is_left_out and only_left_out.get(name, True)
                     if isinstance(found, UnusableRecord):
                         counts.skip(record.location, found)
                         unknown.add(found)
+                        if not is_left_out and not isinstance(record.values, UnusableRecord):
+                            try_record(contents.add_skipped, record.values)
                         continue
                     person = people.UNKNOWN
                     if found.person is not None:
@@ -77,29 +94,50 @@ class TokenizePass:
                             found.record.content, name, record.location.file
                         )
                     (hold_out if found.is_held_out else keep)(found.record, person)
+                    contents.add(found.record, record.location)
                     counts.used += 1
                     counts.remark(record.location, found.record.remarks)
                     if found.is_held_out or source == TEST_FILES:
                         counts.remark(record.location, found.record.test_remarks)
                     counts.cut += found.record.was_cut
                     counts.held_out += found.is_held_out
+        lost = contents.list_lost(unknown.guess_meanings(self._encoder.label_names))
+        empty = [name for name, is_empty in only_left_out.items() if is_empty]
+        losses = [f"{source}: {loss}" for loss in _find_losses(unknown, lost, empty)]
+        quotes = list(unknown.describe())
+        if lost:
+            quotes.append(f"warning: {source}: only skipped records have {join_first(lost)}")
+        lines = [*counts.describe(options.max_length), *report.describe(), *contents.describe()]
         if not options.private:  # With a budget, one record would decide whether the task fails.
-            _check(counts, unknown)
-        lines = [*counts.describe(options.max_length), *report.describe(), *notes[:MAX_NOTES]]
+            try:
+                counts.check()
+                if losses and not options.keeps_old_reading:
+                    raise DataError("UnusableRecords", losses[0])
+            except DataError:
+                for line in [*lines, *quotes]:
+                    tell_owner(line)
+                raise
+        lines += [*(f"warning: {loss}" for loss in losses), *notes[:MAX_NOTES]]
         if len(notes) > MAX_NOTES:
             lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
-        if options.for_owner:
-            if options.counts_without_ids:
-                lines += report.warn_of_unused_ids()
-            lines += unknown.describe()
+        if options.for_owner and options.counts_without_ids:
+            lines += report.warn_of_unused_ids()
         if options.hold_out and not counts.held_out:
             lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
-        return counts.skipped.total(), lines
+        return counts.skipped.total(), lines, quotes
 
     def _read(self, name: str, notes: list[str]) -> Iterator[Record]:
         folder, columns = self._folder, self._columns
         own = self._encoder.read_file(folder / name, columns, Location(name), notes)
-        return own or read_file(folder, name, columns, notes, private=self._options.private)
+        return own or read_file(
+            folder,
+            name,
+            columns,
+            notes,
+            private=self._options.private,
+            encoding=self._options.encoding,
+            keeps_old_reading=self._options.keeps_old_reading,
+        )
 
     def _try_to_encode(self, record: Record) -> _Encoded | UnusableRecord:
         values = record.values
@@ -135,11 +173,24 @@ class TokenizePass:
         return person
 
 
-def _check(counts: Counts, unknown: UnknownLabels) -> None:
-    """Fail if too many records are unusable, after showing a check's owner the labels at fault."""
-    try:
-        counts.check()
-    except DataError:
-        for line in unknown.describe():
-            trial_notes.describe_data(line)
-        raise
+def _find_losses(
+    unknown: UnknownLabels, lost: Sequence[str], empty: Sequence[str]
+) -> Iterator[str]:
+    """Why the skipped records are not random damage, however few they are.
+
+    These become errors, which reach the coordinator, so they name no label.
+
+    Args:
+        lost: The labels that only skipped records have.
+        empty: The files of which all records were left out.
+    """
+    if repeated := unknown.count_repeated():
+        yield (
+            f"{repeated} records have an unknown label that recurs; add it to recipe.labels, map "
+            "it in recipe.data.labelMap, or remove the records"
+        )
+    if lost:
+        labels = "1 label" if len(lost) == 1 else f"{len(lost)} labels"
+        yield f"skipping leaves {labels} without any record; correct or remove the skipped records"
+    if empty:
+        yield f"all records of {join_first(empty)} are rejected or not annotated; remove such files"

@@ -7,7 +7,7 @@ from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
 from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
 from fedtrain.recipes.data.columns import Columns, Shape
-from fedtrain.recipes.data.encoding import Tokenizer
+from fedtrain.recipes.data.encoding import Tokenizer, find_unknown_token
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
 from fedtrain.recipes.sft.examples import Example, Turn, add_system_prompt, build_example
 from fedtrain.recipes.sft.pairs import PairTokenizer
@@ -49,6 +49,7 @@ class ExampleEncoder(Encoder):
     ) -> None:
         self._tokenizer, self._shorten = tokenizer, shorten
         self._max_new_tokens = max_new_tokens or 0
+        self.unknown_token = find_unknown_token(tokenizer)
         self._options, self._system_prompt = options, system_prompt
         self._pairs = PairTokenizer(tokenizer, options) if separate_answers else None
         self._chat = self._pairs or ChatTokenizer(tokenizer, options, stops)

@@ -1,7 +1,7 @@
 """Makes the tokens of an example for an encoder-decoder model: one prompt and one answer."""
 
 from fedtrain.recipes.data import DataOptions, Row
-from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
+from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer, find_unknown_token
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.examples import Example, Turn
 from fedtrain.recipes.sft.tokens import check_vocabulary
@@ -55,8 +55,7 @@ class PairTokenizer:
 
         Raises UnusableRecord if the model would learn to write that token, or to guess its answer.
         """
-        unknown = self._tokenizer.unk_token_id
-        if unknown is None or unknown == self._tokenizer.eos_token_id:
+        if (unknown := find_unknown_token(self._tokenizer)) is None:
             return []
         if unknown in row.labels:
             raise UnusableRecord(f"the tokenizer does not know a part of the answer; {_REMEDY}")

@@ -1,4 +1,4 @@
-"""Reads the records of a task with a privacy budget, and tells only their owner how that went.
+"""Reads the records of a task and tells their owner how that went; with a budget, nobody else.
 
 $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/data.log
 $FEDTRAIN_LEDGER/records.json                                   for a site's agent
@@ -10,7 +10,13 @@ from pathlib import Path
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic
 from fedtrain.common.silence import discard_output
-from fedtrain.contract import LEDGER_ENV, RECORD_COUNTS_FILE, ParticipantTask, RecordCounts
+from fedtrain.contract import (
+    DATA_LOG,
+    LEDGER_ENV,
+    RECORD_COUNTS_FILE,
+    ParticipantTask,
+    RecordCounts,
+)
 from fedtrain.distributed.collective import Ranks, get_rank
 from fedtrain.errors import DataError
 from fedtrain.files.publication import make_folder
@@ -18,7 +24,26 @@ from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions, Encoder, Split, prepare_splits
 from fedtrain.supervisor import trial_notes
 
-DATA_LOG = "data.log"
+
+def prepare_openly(
+    task: ParticipantTask, folder: Path, options: DataOptions, encoder: Encoder, cache: Path
+) -> tuple[Split | None, Split | None]:
+    """Like `prepare_splits`, but `DATA_LOG` gets a copy of the log, and the lines that quote."""
+
+    def write_log(line: str) -> None:
+        log_locally(task, f"round {task.round}: ", line)
+
+    def write_both(line: str) -> None:
+        if not trial_notes.is_trial():
+            log(line)
+        write_log(line)
+
+    try:
+        return prepare_splits(folder, options, encoder, cache, log=write_both, tell_owner=write_log)
+    except DataError as error:
+        if error.reason == "UnusableRecords" and round_state.is_persistent():
+            log(f"the details are in {round_state.participant_folder(task) / DATA_LOG}")
+        raise
 
 
 def prepare_privately(

@@ -32,6 +32,7 @@ from fedtrain.contract import (
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.files.tensorfile import read_text
+from fedtrain.log import log
 from fedtrain.participant import devices, seeds
 from fedtrain.participant.global_model import model_errors
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
@@ -41,17 +42,16 @@ from fedtrain.recipes.training.evaluation import measure, measure_privately
 from fedtrain.recipes.training.loading import has_fast_bf16
 from fedtrain.recipes.training.model_files import prepare_files
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
+from fedtrain.recipes.training.preview import show_records
 from fedtrain.recipes.training.privacy_unit import check_unit
 from fedtrain.recipes.training.private import PrivateLoop, check_private_tuning
-from fedtrain.recipes.training.private_data import prepare_privately
+from fedtrain.recipes.training.private_data import prepare_openly, prepare_privately
 from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from fedtrain.supervisor import outcome, trial_notes
 from fedtrain.supervisor.progress import tracker
 from fedtrain.supervisor.task_reader import read_task, runs_local_only
-
-_PREVIEW_LENGTH = 4000
 
 
 def run_recipe(kind: type[Recipe], argv: Sequence[str] | None = None) -> None:
@@ -83,8 +83,8 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     if task is not None and task.budget is not None:
         read = functools.partial(prepare_privately, task)
         check_private_tuning(tuning)
-    elif trial_notes.is_trial():
-        read = functools.partial(prepare_splits, log=trial_notes.describe_data)
+    elif task is not None:
+        read = functools.partial(prepare_openly, task)
     runner = ModelRunner(
         recipe,
         micro_batch_size=args.micro_batch_size,
@@ -110,6 +110,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             one_record_per_patient=args.one_record_per_patient,
             private=reads_privately,
             for_owner=reads_privately or trial_notes.is_trial(),
+            encoding=args.encoding,
             keeps_old_reading=keeps_old_reading,
         )
 
@@ -118,10 +119,15 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     def read_records(*, training: bool) -> tuple[Split | None, Split | None]:
         options = build_options(training=training)
         encoder = recipe.create_encoder(options)
+        cache = _open_cache(task, temporary)
         with tracker.interrupt(Stage.READING):
-            splits = read(fedtrain.data_dir(), options, encoder, _open_cache(task, temporary))
-        if shown := splits[0 if training else 1]:
-            _show_first(recipe, shown.records)
+            splits = read(fedtrain.data_dir(), options, encoder, cache)
+        if get_rank() == 0 and (shown := splits[0 if training else 1]):
+            # Beside the tokens, the records are deleted with them.
+            file = cache / f"{'training' if training else 'test'}-records.txt"
+            show_records(recipe, shown.records, file)
+            if not cache.is_relative_to(temporary) and not trial_notes.is_trial():
+                log(f"a few records as the model sees them are in {file}")
         return splits
 
     @functools.cache
@@ -177,18 +183,6 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     ):
         seeds.reseed(rnd.seed)  # sharded ranks must drop the same layers, if the model drops any
         train_round(rnd)
-
-
-def _show_first(recipe: Recipe, records: Records) -> None:
-    """Show the owner of the data what the recipe makes of it, for `fedtrain site check`."""
-    if not trial_notes.is_trial() or not len(records):
-        return
-    title, *parts = recipe.preview(records[0])
-    text = "\n".join(parts)
-    if len(text) > _PREVIEW_LENGTH:
-        text = f"{text[: _PREVIEW_LENGTH // 2]} ... {text[-_PREVIEW_LENGTH // 2 :]}"
-    for line in [title, *(f"  {line}" for line in text.splitlines())]:
-        trial_notes.describe_data(line)
 
 
 def _keeps_old_reading(task: ParticipantTask | None) -> bool:

@@ -122,6 +122,11 @@ def describe_records(
         lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")
     if skipped:
         lines.append(f"Skipped: {pluralize(skipped, 'record')} that the recipe cannot use")
+    if any(note.startswith("warning: recipe.data.") for note in notes):
+        lines.append(
+            "Warning: The model may not get your records as you mean them. Read the warnings in "
+            "the check's details."
+        )
     return lines
 
 

@@ -1,0 +1,127 @@
+"""Says what the model gets of the records: their labels, and the tokens that it cannot read.
+
+The lines have numbers, file names and the manifest's labels, but nothing that a record says.
+"""
+
+import array
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+
+from blake3 import blake3
+
+from fedtrain.recipes.data.encoding import Encoded, Encoder
+from fedtrain.recipes.data.record_types import Location
+
+MULTILINGUAL_MODEL = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+MAX_UNKNOWN_SHARE = 0.03
+_MAX_LABELS, _MAX_NAMES = 100, 5
+_TEXT_SLOTS = 2**18  # of 8 bytes each
+_CELL_PARTS = (re.compile(r"[^\n;|,#，、；\"'\[\]]+"), re.compile(r"[^\s\"',\[\]]+"))
+"""The labels in a cell with separators or a written list, and the tags in one with spaces."""
+
+
+class ContentReport:
+    """Collects the records of the files that the field `source` names."""
+
+    def __init__(self, source: str, encoder: Encoder) -> None:
+        self._source, self._encoder = source, encoder
+        self._tokens = self._unknown = 0
+        self._used, self._skipped = Counter[int](), set[int]()
+        self._has_labels: dict[str, bool] = {}  # by file
+        self._texts = array.array("Q", [0]) * (_TEXT_SLOTS if encoder.label_names else 0)
+        self._conflicts, self._first_conflict = 0, Location("")
+
+    def add(self, record: Encoded, location: Location) -> None:
+        if (unknown := self._encoder.unknown_token) is not None:
+            for ids in (row.ids for row in record.rows):
+                self._tokens += len(ids)
+                self._unknown += list(ids).count(unknown)
+        if self._encoder.label_names:
+            self._used.update(record.labels)
+            if record.labels or location.file not in self._has_labels:
+                self._has_labels[location.file] = bool(record.labels)
+            if self._contradicts_earlier(record):
+                self._first_conflict = self._first_conflict if self._conflicts else location
+                self._conflicts += 1
+
+    def add_skipped(self, values: Mapping[str, object]) -> None:
+        """Note the labels that an unusable record names, whatever else is wrong with it."""
+        if not self._encoder.label_names:
+            return
+        left = [values.get(role) for role in {needed[-1] for needed, _ in self._encoder.shapes}]
+        while left:
+            if isinstance(value := left.pop(), list | dict):
+                left += value.values() if isinstance(value, dict) else value
+            elif isinstance(value, str | int | float):
+                cell = str(value)
+                words = {cell, *(word for parts in _CELL_PARTS for word in parts.findall(cell))}
+                found = map(self._encoder.find_label, words)
+                self._skipped.update(label for label in found if label is not None)
+
+    def list_lost(self, misspelled: Sequence[str]) -> list[str]:
+        """The labels that only skipped records have, as they are or `misspelled`."""
+        return [
+            name
+            for at, name in enumerate(self._encoder.label_names)
+            if not self._used[at] and (at in self._skipped or name in misspelled)
+        ]
+
+    def describe(self) -> Iterator[str]:
+        source, encoder = self._source, self._encoder
+        if encoder.label_names:
+            what = "entities by kind" if encoder.has_entities else "records by label"
+            yield f"{source}: {what}: {self._list_counts()}"
+        if self._tokens:
+            share = self._unknown / self._tokens
+            line = f"{source}: the tokenizer does not know {share:.1%} of the tokens"
+            if share > MAX_UNKNOWN_SHARE:
+                example = f", such as {MULTILINGUAL_MODEL}" if encoder.label_names else ""
+                line = (
+                    f"warning: {line}, and the model cannot tell unknown tokens apart; use a "
+                    f"model.base that knows your language{example}"
+                )
+            yield line
+        if self._conflicts:
+            records = "1 record has" if self._conflicts == 1 else f"{self._conflicts} records have"
+            yield (
+                f"warning: {source}: at least {records} the text of an earlier one with different "
+                f"labels, first in {self._first_conflict}; keep one version of each text, e.g. one "
+                "annotator's file"
+            )
+        if bare := [file for file, has_labels in self._has_labels.items() if not has_labels]:
+            what = "an entity" if encoder.has_entities else "a label"
+            yield (
+                f"warning: {source}: no record of {join_first(bare)} has {what}; remove files that "
+                "nobody has annotated, and check recipe.data.columns and labelMap"
+            )
+
+    def _contradicts_earlier(self, record: Encoded) -> bool:
+        """Whether the record's text came before with other labels.
+
+        A slot keeps the hashes of the first text that falls into it and of its labels. Memory is
+        therefore fixed, and a very large file is checked only in part.
+        """
+        fingerprint, slot = divmod(_hash(record.key), _TEXT_SLOTS)
+        text, labels = fingerprint % 2**40, _hash("\n".join(record.content)) % 2**24
+        if not self._texts[slot]:
+            self._texts[slot] = text << 24 | labels
+        earlier_text, earlier_labels = divmod(self._texts[slot], 2**24)
+        return earlier_text == text and earlier_labels != labels
+
+    def _list_counts(self) -> str:
+        """The most common label first. Of very many, those in the middle are left out."""
+        counts = Counter({n: self._used[at] for at, n in enumerate(self._encoder.label_names)})
+        shown = [f"{name} ({count})" for name, count in counts.most_common()]
+        if len(shown) > _MAX_LABELS:
+            shown[_MAX_LABELS // 2 : -_MAX_LABELS // 2] = [f"{len(shown) - _MAX_LABELS} more"]
+        return ", ".join(shown)
+
+
+def join_first(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return ", ".join(names[:_MAX_NAMES]) + more
+
+
+def _hash(text: str) -> int:
+    return int.from_bytes(blake3(text.encode(errors="surrogatepass")).digest(8))
