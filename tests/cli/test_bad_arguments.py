@@ -20,6 +20,7 @@ CODES = {*parsing.EXIT_CODES, 3}
 VERBS = ["validate", "plan", "apply", "watch", "describe", "logs", "suspend", "resume", "diff"]
 VERBS += [
     "export",
+    "predict",
     "models list",
     "models download",
     "models verify",

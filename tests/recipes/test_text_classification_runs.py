@@ -1,6 +1,7 @@
 """Runs TextClassification with `fedtrain run`, and scores its export with scikit-learn."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import yaml
 from sklearn import metrics
 from sklearn.preprocessing import MultiLabelBinarizer
 
+from fedtrain.contract import RECIPE_FILE
 from tests.support.docs import ROOT
 from tests.support.recipes.classifier import an_encoder, make_rows, save_base, write_table
 from tests.support.tiers import for_release
@@ -97,6 +99,10 @@ def predict(export, texts, multi_label):
 def test_the_scores_are_those_of_the_export_on_all_test_files(tmp_path, recipe, fields):
     tests, reported = train(tmp_path, recipe, fields)
     fedtrain("export", tmp_path / "out", tmp_path / "model", "--base", tmp_path / "base")
+    write_table(tmp_path / "all.csv", tests)
+    printed = fedtrain("predict", tmp_path / "out", tmp_path / "all.csv")
+    assert f"macro_f1 {reported['macro_f1']:.4g}  micro_f1 {reported['micro_f1']:.4g}" in printed
+    assert RECIPE_FILE in os.listdir(tmp_path / "model")
     multi_label = recipe.get("multiLabel", False)
     predicted = predict(tmp_path / "model", [text for text, _ in tests], multi_label)
     true = [own for _, own in tests]
@@ -125,10 +131,9 @@ def test_the_scores_are_those_of_the_export_on_all_test_files(tmp_path, recipe, 
 def test_in_the_example_the_hospitals_gain(tmp_path):
     prepare = [sys.executable, ROOT / "examples/02-lora-llm/prepare.py", tmp_path]
     subprocess.run(prepare, check=True, timeout=120)
-    claims = [f"--claim={name}={tmp_path / name}" for name in ("north", "south", "west")]
-    fedtrain(
-        "run", ROOT / "examples/07-classify/federation.yaml", "--out", tmp_path / "out", *claims
-    )
+    flags = "--text=diagnosis", "--label=specialty", "--split-by=hospital", f"--out={tmp_path}"
+    fedtrain("init", tmp_path / "train.csv", "--test", tmp_path / "test.csv", *flags)
+    fedtrain("run", tmp_path / "federation.yaml", "--out", tmp_path / "out")
     fedtrain("export", tmp_path / "out", tmp_path / "model")
     mean = yaml.safe_load((tmp_path / "out/status.yaml").read_text())["baselines"]["mean"]
     assert mean["together"]["accuracy"] > max(0.8, mean["alone"]["accuracy"] + 0.05)

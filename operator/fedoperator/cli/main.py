@@ -12,17 +12,20 @@ PLUGIN = "kubectl-fedtrain"
 """File name of this program as a kubectl plugin, which users call as `kubectl fedtrain`."""
 
 COMMANDS = (
-    *("validate", "plan", "run", "apply", "watch", "describe", "logs", "ui", "report", "models"),
-    *("track", "export", "suspend", "diff", "site", "consent", "allowlist", "privacy", "keys"),
+    *("init", "validate", "plan", "run", "apply", "watch", "describe", "logs", "ui", "report"),
+    *("models", "track", "export", "predict", "suspend", "diff", "site", "consent", "allowlist"),
+    *("privacy", "keys"),
 )
 """The modules of `fedoperator.cli.commands`, in the order of --help."""
 
 DESCRIPTION = """\
 Federated learning on your machine or on Kubernetes: train one model without pooling the data.
 
+  fedtrain init notes.conll                   write a manifest, and split one file for it
   fedtrain validate federation.yaml           check the manifest
   fedtrain plan federation.yaml               estimate pods, accelerators, traffic and storage
   fedtrain run federation.yaml --out out      run the training locally
+  fedtrain predict out new.csv > routed.csv   apply the trained model to a file
   fedtrain apply federation.yaml              submit the same training to a cluster
   fedtrain watch digits                       follow its progress
   fedtrain describe digits                    show its status, metrics and problems

@@ -6,6 +6,7 @@
 `exchange/` has the models and updates, in place of the exchange volume of a cluster.
 `scratch/<participant>/` has the files that a participant keeps between rounds, and its ledger.
 `base/` has links to the files of a base model from the Hugging Face Hub.
+`base-folder.txt` has the path of a base model that is on a claim instead.
 `children/<workload>/` has child.json and the termination messages of the workload's nodes.
 `logs/<workload>.log` has the output of the workload's processes.
 `suspend-request` and `suspend-in-manifest` say who has suspended the training.
@@ -22,7 +23,7 @@ import fcntl
 import os
 import shutil
 import time
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -42,6 +43,7 @@ from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
 
 NAMESPACE = "local"
+_BASE_FOLDER_FILE = "base-folder.txt"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +63,18 @@ class RunDir:
     def base(self, participant: str | None = None) -> Path:
         """The links to the fetched base model, or to a participant's own copy of it."""
         return self.root / "base" / ("hub" if participant is None else f"copy-{participant}")
+
+    def record_claimed_base(self, training: Training, claims: Mapping[str, Path]) -> None:
+        """Remember where a base model on a claim is, for `fedtrain predict`."""
+        base = training.spec.model.base
+        if base is not None and (claim := claims.get(base.claim_name or "")) is not None:
+            path = (claim / (base.path or "")).absolute()
+            (self.root / _BASE_FOLDER_FILE).write_bytes(bytes(path))
+
+    def find_claimed_base(self) -> Path | None:
+        file = self.root / _BASE_FOLDER_FILE
+        path = Path(os.fsdecode(file.read_bytes())) if file.is_file() else None
+        return path if path is not None and os.path.isdir(path) else None
 
     def scratch(self, participant: str) -> Path:
         return self.root / "scratch" / participant

@@ -13,6 +13,7 @@ from pydantic import Field
 
 from fedoperator.api.base import StatusModel
 from fedoperator.cards.model_card import Origin
+from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular
 from fedoperator.verdicts import gain
@@ -47,6 +48,7 @@ class StoredResult(StatusModel):
             folder, or None if it has no such folder.
         figures: The site's own figures, by participant.
         metric, less_is_better: The training's own metric and its direction, if it has one.
+        recipe: How the site's tasks read their records, if a recipe ran them.
     """
 
     uid: str
@@ -57,6 +59,7 @@ class StoredResult(StatusModel):
     figures: dict[str, Figures] = Field(default_factory=dict)
     metric: str | None = None
     less_is_better: bool | None = None
+    recipe: RecipeSettings | None = None
 
     @property
     def criterion(self) -> Criterion | None:

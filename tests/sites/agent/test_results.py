@@ -18,6 +18,8 @@ from safetensors.numpy import load_file
 from benchmarks.harness.coordinator import Coordinator, receipt_of, until
 from benchmarks.harness.relay import Relay
 from fedoperator.api.consent import ConsentSpec, SiteSettings
+from fedoperator.api.recipe import build_command
+from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.training import Scratch
 from fedoperator.cli import main
 from fedoperator.cli.commands.site.page import outcomes
@@ -33,7 +35,7 @@ from fedoperator.sites.agent.results import download, figures, keeper, lines
 from fedoperator.sites.agent.results.history import Entry, History
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.audit import log as audit_log
-from fedtrain.contract import ModelRef, Role
+from fedtrain.contract import RECIPE_FILE, ModelRef, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites.agent import Agent, agent, over
@@ -154,6 +156,24 @@ def site(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 def damage(path: Path) -> None:
     data = path.read_bytes()
     path.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
+
+
+def test_a_result_keeps_the_columns_with_which_the_owner_trained(
+    site: Site, tmp_path: Path
+) -> None:
+    words = ["--files=train.csv", "--column=prompt=Question", "--column=patient=ID"]
+    trainer = site.offer.trainer.replace(command=build_command("SFT"), args=words)
+    task = replace(site.offer.task, parameters={"maxLength": 64, "rounds": 2})
+    site.write_receipt(site.offer, loss=0.25)
+    given = site.spec.give.replace(columns=ColumnRoles(prompt="Frage", completion="Antwort"))
+    site.keeper.record_task(replace(site.offer, trainer=trainer, task=task), given)
+    site.hear("Succeeded")
+    site.reports()
+    assert main.main(["export", str(site.folder.root), str(tmp_path / "shared")]) == 0
+    for folder in (site.result, tmp_path / "shared"):
+        stored = json.loads((folder / RECIPE_FILE).read_text())
+        assert stored["arguments"] == ["--column=prompt=Frage", "--column=completion=Antwort"]
+        assert stored["parameters"] == {"maxLength": 64}
 
 
 def test_the_model_is_stored_confirmed_and_announced_once(site: Site, tmp_path: Path) -> None:

@@ -77,8 +77,8 @@ def export(
         raise ValueError(f"the head lacks {error}") from error
     if (taken := next(out.glob("*.safetensors"), None)) is not None:
         raise ValueError(f"{taken} exists already; remove it, or use another OUT")
-    source = _find_base(settings, base, digest)
-    for name in _list_base_files(source, digest):
+    source = find_base(settings, base, digest)
+    for name in list_base_files(source, digest):
         if not _OWN_MODULES.match(name):
             (out / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source / name, out / name)
@@ -107,7 +107,8 @@ def export(
     _write(out / "modules.json", modules)
 
 
-def _find_base(settings: Mapping[str, Any], base: str | None, digest: str | None) -> Path:
+def find_base(settings: Mapping[str, Any], base: str | None, digest: str | None) -> Path:
+    """The folder of `base`, or else of the model on the Hub that a head or an adapter names."""
     # The coordinator wrote the recorded name, so it is never taken for a folder of this machine.
     name, revision = settings.get("base_model_name_or_path"), settings.get("revision")
     if base is not None:
@@ -115,14 +116,14 @@ def _find_base(settings: Mapping[str, Any], base: str | None, digest: str | None
             return Path(base)
         name, revision = parse_base(base)
     if not isinstance(name, str):
-        raise ValueError("the head names no base model; add --base FOLDER or --base NAME")
+        raise ValueError("the model names no base model; add --base FOLDER or --base NAME")
     try:
         return hub_download.fetch(name, revision, digest, early=False)[0]
     except (hub_download.FetchError, ImportError) as error:
         raise ValueError(f"cannot download {name} ({error}); add --base FOLDER") from error
 
 
-def _list_base_files(folder: Path, wanted: str | None) -> list[str]:
+def list_base_files(folder: Path, wanted: str | None) -> list[str]:
     """The files of the base model. Raises ValueError if it is not the training's."""
     names = hub_download.choose_files(folder, wanted)
     if wanted is None:  # as for a head that was imported

@@ -11,11 +11,10 @@ from fedtrain.errors import ContractError
 from fedtrain.participant.sample_answers import Sample, SampleAnswers
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.sft.generation import Generator
-from fedtrain.recipes.sft.questions import has_question, read_question
+from fedtrain.recipes.sft.questions import Question, has_question
 from fedtrain.recipes.sft.template import ChatTemplate, Frame
-from fedtrain.recipes.sft.text_scores import SUMS, count_answer
+from fedtrain.recipes.sft.text_scores import count_answer
 from fedtrain.recipes.training.batches import Record, Records
-from fedtrain.recipes.training.recipe import Sums
 
 _SAMPLES = 20
 _CPU_TOKENS = 4096
@@ -55,21 +54,25 @@ class AnswerScorer:
             if token.special and not self._frame.is_marker(token.content)
         }
 
-    def count(self, records: Sequence[Record], *, tokens: int, size: int | None) -> Sums:
-        """The sums of `count_answer` over `records`; collective if the model is sharded."""
-        questions, sums = [read_question(record) for record in records], np.zeros(SUMS)
+    def generate(
+        self, prompts: Sequence[Sequence[int]], *, tokens: int, size: int | None
+    ) -> list[list[int]]:
+        """The tokens of each prompt's answer; collective if the model is sharded."""
         tokens = _CPU_TOKENS if self._model.device.type == "cpu" else tokens
-        answers = self._generator.generate([q.prompt for q in questions], tokens=tokens, size=size)
-        for question, ids in zip(questions, answers, strict=True):
-            text = self._tokenizer.decode([n for n in ids if n not in self._skipped])
-            answer = self._frame.find_reply(text, is_generated=True).strip()
-            expected = self._frame.find_reply(question.expected, is_generated=False)
-            expected = expected.removesuffix(self._tokenizer.eos_token).strip()
-            sums += count_answer(answer, expected)
-            if len(self._samples) < _SAMPLES:
-                prompt = self._tokenizer.decode(question.prompt)
-                self._samples.append(Sample(prompt, expected, answer))
-        return sums
+        return self._generator.generate(prompts, tokens=tokens, size=size)
+
+    def decode(self, ids: Sequence[int]) -> str:
+        text = self._tokenizer.decode([n for n in ids if n not in self._skipped])
+        return self._frame.find_reply(text, is_generated=True).strip()
+
+    def count(self, question: Question, ids: Sequence[int]) -> list[float]:
+        """`count_answer` of the generated tokens `ids`."""
+        answer = self.decode(ids)
+        expected = self._frame.find_reply(question.expected, is_generated=False)
+        expected = expected.removesuffix(self._tokenizer.eos_token).strip()
+        if len(self._samples) < _SAMPLES:
+            self._samples.append(Sample(self._tokenizer.decode(question.prompt), expected, answer))
+        return count_answer(answer, expected)
 
     def take_samples(self) -> SampleAnswers:
         """The first answers since the last call."""

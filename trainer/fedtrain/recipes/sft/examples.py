@@ -48,7 +48,7 @@ def build_example(
     def turns(role: str, speaker: str | None = None) -> list[Turn]:
         if speaker and not isinstance(values[role], list):
             return [Turn(speaker, text(role), speaker == "assistant")]
-        return _read_turns(values[role], f"column {columns.name(role)}")
+        return read_turns(values[role], f"column {columns.name(role)}")
 
     if "text" in values:
         return text("text")
@@ -105,7 +105,7 @@ def _is_message(value: object) -> bool:
     return is_known or {"role", "content"} <= value.keys()
 
 
-def _read_turns(value: object, what: str) -> list[Turn]:
+def read_turns(value: object, what: str) -> list[Turn]:
     if not isinstance(value, list):  # A table has the messages as JSON in a cell.
         value = parse_json(read_text(value, what))
     if isinstance(value, UnusableRecord):

@@ -26,7 +26,7 @@ from fedtrain.recipes.sft.logits import (
 from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
 from fedtrain.recipes.sft.prefix import SharedPrefix, find_prefix, plan_sharing
 from fedtrain.recipes.sft.prefix_cache import PrefixCache, can_cache
-from fedtrain.recipes.sft.questions import is_cut
+from fedtrain.recipes.sft.questions import Question, is_cut, read_question
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts
 from fedtrain.recipes.sft.tokens import check_tokenizer
@@ -124,7 +124,7 @@ class SFT(Recipe):
         return self.args.max_new_tokens is not None
 
     @functools.cached_property
-    def _scorer(self) -> AnswerScorer:
+    def scorer(self) -> AnswerScorer:
         return AnswerScorer(self.model, self.tokenizer, self.args.max_new_tokens)
 
     def select_tests(self, records: Records) -> Records:
@@ -168,14 +168,20 @@ class SFT(Recipe):
         self, sums: Sums, records: Sequence[Record], *, tokens: int, size: int | None
     ) -> None:
         if self._generates:
-            sums[3:] += self._scorer.count(records, tokens=tokens, size=size)
+            questions = [read_question(record) for record in records]
+            answers = self.scorer.generate([q.prompt for q in questions], tokens=tokens, size=size)
+            for question, ids in zip(questions, answers, strict=True):
+                self.count_answer(sums, question, ids)
+
+    def count_answer(self, sums: Sums, question: Question, ids: Sequence[int]) -> None:
+        sums[3:] += self.scorer.count(question, ids)
 
     def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
         losses, tokens, right = torch.from_numpy(sums[:3])
         if self._generates:
             totals = {"records": samples, "correct": int(right), "tokens": int(tokens)}
             counts = build_counts(sums[3:].tolist(), loss=losses.item(), **totals)
-            return {"counts": counts, "answers": self._scorer.take_samples()}
+            return {"counts": counts, "answers": self.scorer.take_samples()}
         loss = losses / tokens
         return {
             "loss": loss.item(),

@@ -9,6 +9,7 @@ names are public, so centering on them costs no privacy.
 """
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -89,6 +90,11 @@ class FrozenTextClassification(TextClassification):
         scratch = os.environ.get(SCRATCH_ENV)
         digest = base_model.compute_digest(self._folder, Path(scratch) if scratch else None)
         return FeatureDataset(records, self._extractor, digest, private=private)
+
+    def add_features(self, records: Sequence[Record]) -> list[Record]:
+        """Like `prepare_records`, for records that are used only once."""
+        rows = self._extractor.extract(records) if records else ()
+        return [{**record, "features": row} for record, row in zip(records, rows, strict=True)]
 
     def make_up(self, length: int) -> Record:
         features: Any = np.ones(self.model.linear.in_features, np.float32)

@@ -99,21 +99,22 @@ class TextClassification(Recipe):
         return losses.sum(dim=1) * (labels[:, 0] != IGNORED)
 
     def predict(self, batch: Batch) -> Sequence[Any]:
-        """For each row, its loss and the positions of the predicted labels."""
+        """For each row, its loss, the positions of the predicted labels, and all probabilities."""
         logits = self.compute_logits(self.model, batch)
         losses, logits = self._score(logits, batch["labels"]).tolist(), logits.cpu()
         if self.args.multi_label:
             chosen = [np.flatnonzero(row).tolist() for row in (logits > 0).numpy()]
         else:
             chosen = logits.argmax(dim=1, keepdim=True).tolist()
-        return list(zip(losses, chosen, strict=True))
+        probabilities = logits.sigmoid() if self.args.multi_label else logits.softmax(dim=1)
+        return list(zip(losses, chosen, probabilities.detach().numpy(), strict=True))
 
     def create_sums(self) -> Sums:
         """The losses, the right records, and the true positives, false ones and misses by label."""
         return np.zeros(2 + 3 * len(self.classes))
 
     def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
-        ((loss, chosen),) = predictions
+        ((loss, chosen, _),) = predictions
         truth, guess = set(self._list_labels(record)), set(chosen)
         sums[:2] += loss, truth == guess
         groups = truth & guess, guess - truth, truth - guess

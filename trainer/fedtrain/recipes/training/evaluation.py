@@ -21,7 +21,7 @@ from fedtrain.recipes.training.recipe import Sums
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.supervisor.progress import tracker
 
-_SORTED_TOGETHER = 256
+SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
 
 
@@ -64,28 +64,33 @@ def _summarize(
     sums = recipe.create_sums()
     tracker.report(0, len(records))
     # All ranks make as many turns as the one with the most records.
-    for start in range(0, math.ceil(len(records) / ranks.world), _SORTED_TOGETHER):
-        sums += count([records[at] for at in mine[start : start + _SORTED_TOGETHER]])
-        tracker.report(min(len(records), (start + _SORTED_TOGETHER) * ranks.world), len(records))
+    for start in range(0, math.ceil(len(records) / ranks.world), SORTED_TOGETHER):
+        sums += count([records[at] for at in mine[start : start + SORTED_TOGETHER]])
+        tracker.report(min(len(records), (start + SORTED_TOGETHER) * ranks.world), len(records))
     (total,) = runner.sum_ranks(sums)
     return recipe.summarize(total, len(records)) | {"samples": len(records)}
 
 
-def _count(runner: ModelRunner, records: Sequence[Record]) -> Sums:
-    """The sums of some of this rank's records; collective if the model is sharded."""
-    recipe, limits = runner.recipe, runner.micro_batches
+def predict_records(runner: ModelRunner, records: Sequence[Record]) -> list[list[Any]]:
+    """For each record, `Recipe.predict` of its rows; collective if the model is sharded."""
     by_record = [split_record(record) for record in records]
     rows = [row for own in by_record for row in own]
     order = sorted(range(len(rows)), key=lambda at: count_tokens(rows[at]), reverse=True)
     outputs: list[Any] = []
     for part in runner.split(pad_records(rows[at] for at in order), training=False):
         with runner.autocast():
-            outputs += recipe.predict(runner.move(part))
+            outputs += runner.recipe.predict(runner.move(part))
     # The outputs of fillers come last, and have no row.
-    predictions = dict(zip(order, outputs, strict=False))
-    sums, positions = recipe.create_sums(), itertools.count()
-    for record, own in zip(records, by_record, strict=True):
-        recipe.count(sums, record, [predictions[next(positions)] for _ in own])
+    predictions, positions = dict(zip(order, outputs, strict=False)), itertools.count()
+    return [[predictions[next(positions)] for _ in own] for own in by_record]
+
+
+def _count(runner: ModelRunner, records: Sequence[Record]) -> Sums:
+    """The sums of some of this rank's records; collective if the model is sharded."""
+    recipe, limits = runner.recipe, runner.micro_batches
+    sums = recipe.create_sums()
+    for record, predictions in zip(records, predict_records(runner, records), strict=True):
+        recipe.count(sums, record, predictions)
     with runner.autocast():
         recipe.count_generated(sums, records, tokens=limits.tokens, size=limits.size)
     return sums

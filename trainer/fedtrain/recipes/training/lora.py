@@ -42,6 +42,11 @@ def add_lora(
     """
     from peft import LoraConfig, get_peft_model  # tasks without an adapter start sooner
 
+    if tuning.adapter is not None:
+        stored: Any = LoraConfig.from_pretrained(str(tuning.adapter))
+        stored.inference_mode, stored.base_model_name_or_path = False, None
+        with _skip_bitsandbytes():
+            return get_peft_model(model, stored)
     task = read_task()
     names = [] if tuning.target_modules == ("all-linear",) else list(tuning.target_modules)
     is_plain = not layers and not _find_experts(model) and _find_text_model(model) is model

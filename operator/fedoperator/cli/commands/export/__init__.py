@@ -4,13 +4,16 @@ import argparse
 import os
 import sys
 import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
 import yaml
 
 from fedoperator.api.training import Training
-from fedoperator.cards import model_card
+from fedoperator.cards import model_card, recipe_file
+from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.cli import base_download, model_download, parsing, sdk
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
@@ -27,6 +30,28 @@ adapter with its adapter_config.json.
 
 If there is no directory DIR, it is the name of a training on the cluster, as for `fedtrain models
 push`. The base model then comes from the cluster too, so you need no internet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """A global model on this machine.
+
+    Args:
+        folder: The model's folder, global/<round>/<n>.
+        origin: What the card says about the model, or None if that is unknown.
+        base: A copy of the training's base model to take files from; the card still gives its name.
+        training: The training, even if the model is adapted and so has no `origin`.
+    """
+
+    folder: Path
+    origin: Training | model_card.Origin | None = None
+    base: Path | None = None
+    settings: RecipeSettings | None = None
+    training: Training | None = None
+
+
+Use = Callable[[Located, argparse.Namespace], int]
+"""Does a command's work with a model, which may be temporary, and returns the exit code."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -51,6 +76,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that `export` and `models push` share."""
+    parser.set_defaults(loads_base=False)
     parser.add_argument(
         "--dtype",
         choices=("fp32", "bf16"),
@@ -78,7 +104,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace, use: Use | None = None) -> int:
+    """Export the model that `options.folder` names, or pass it to `use` instead."""
+    use = use or export
     given = Path(options.folder)
     if not os.path.isdir(given) and training_reader.is_training_name(options.folder):
         try:
@@ -86,25 +114,30 @@ def run(options: argparse.Namespace) -> int:
             source.get_training()
         except UsageError as error:
             raise UsageError(f"{given} is not a directory, and {error}") from error
-        return export_training(source, options)
+        return export_training(source, options, use=use)
     if options.adapted is not None:
         if not training_reader.is_run_dir(options.folder):
             raise UsageError(f"--adapted: {given} is not a run directory; omit the flag")
-        return export_training(training_reader.resolve(options.folder, options), options)
+        return export_training(training_reader.resolve(options.folder, options), options, use=use)
     if (found := results.find_result(given)) is not None:
-        return _export_result(found, options)
+        return use(_locate_result(found, options), options)
     folder = model_folder(given)
     if folder == given:
-        return export(folder, options, None)
+        return use(Located(folder), options)
     run_dir = RunDir(given)
     if (training := run_dir.read_training()) is not None:
         _warn_if_unfinished(training)
-    return export(folder, options, training, _find_base(run_dir, folder, options))
+    settings = RecipeSettings.from_training(training) if training else None
+    base = _find_base(run_dir, folder, options)
+    return use(Located(folder, training, base, settings, training), options)
 
 
-def export_training(found: Source, options: argparse.Namespace, number: int | None = None) -> int:
+def export_training(
+    found: Source, options: argparse.Namespace, number: int | None = None, use: Use | None = None
+) -> int:
     """Export the model of round `number`, by default the latest, and return the exit code."""
     _check_packages(options)
+    use = use or export
     training = found.get_training()
     if options.adapted is None:
         model = model_download.locate_global(found, number)
@@ -116,15 +149,18 @@ def export_training(found: Source, options: argparse.Namespace, number: int | No
         raise UsageError("--round: only the last model is adapted; omit --round or --adapted")
     # The training's metrics and guarantee are not those of an adapted model.
     origin = training if options.adapted is None else None
+    settings = RecipeSettings.from_training(training, options.adapted, adapted=origin is None)
     if isinstance(found, LocalSource):
         folder = Path(model.folder)
-        return export(folder, options, origin, _find_base(found.folder, folder, options))
+        base = _find_base(found.folder, folder, options)
+        return use(Located(folder, origin, base, settings, training), options)
     assert isinstance(found, ClusterSource)
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary:
         folder = Path(temporary) / "model"
         if code := model_download.fetch_model(found, model, folder, options.image):
             return code
-        return export(folder, options, origin, _download_base(found, folder, options))
+        base = _download_base(found, folder, options)
+        return use(Located(folder, origin, base, settings, training), options)
 
 
 def _warn_if_unfinished(training: Training) -> None:
@@ -138,12 +174,15 @@ def _warn_if_unfinished(training: Training) -> None:
 
 def _needs_base(model: Path, options: argparse.Namespace) -> bool:
     """Whether to look for a copy of the base model, as this machine may not reach the Hub."""
-    return options.base is None and (options.merge or not _is_adapter(model))
+    return options.base is None and (options.merge or options.loads_base or not _is_adapter(model))
 
 
 def _find_base(run_dir: RunDir, model: Path, options: argparse.Namespace) -> Path | None:
-    needs_files = options.base is None and not _is_adapter(model)
-    return run_dir.base() if needs_files and run_dir.base().is_dir() else None
+    if options.base is not None or (_is_adapter(model) and not options.loads_base):
+        return None
+    if run_dir.base().is_dir():
+        return run_dir.base()
+    return run_dir.find_claimed_base() if options.loads_base else None
 
 
 def _download_base(found: ClusterSource, model: Path, options: argparse.Namespace) -> Path | None:
@@ -171,35 +210,24 @@ def _is_adapter(folder: Path) -> bool:
     return (folder / model_card.ADAPTER_CONFIG).exists()
 
 
-def _export_result(folder: Path, options: argparse.Namespace) -> int:
-    """Export a site's result without the site's own figures, so that it can be passed on."""
+def _locate_result(folder: Path, options: argparse.Namespace) -> Located:
+    """A site's result without the site's own figures, so that its export can be passed on."""
     result, model = results.read_result(folder), model_folder(folder)
     base = results.find_base(folder, result) if _needs_base(model, options) else None
-    return export(model, options, result.origin, base)
+    return Located(model, result.origin, base, result.recipe)
 
 
-def export(
-    folder: Path,
-    options: argparse.Namespace,
-    training: Training | model_card.Origin | None,
-    base: Path | None = None,
-) -> int:
-    """Export the global model in `folder` with its model card, and return the exit code.
-
-    Args:
-        folder: The model's folder, global/<round>/<n>.
-        options: `out`, and the options of `add_options`.
-        training: The model's training, or None if it is unknown.
-        base: A copy of the training's base model to take files from; the card still gives its name.
-    """
+def export(model: Located, options: argparse.Namespace) -> int:
+    """Export a model with its card. `options` has `out`, and those of `add_options`."""
     _check_packages(options)
     program = "fedtrain.hf" if options.merge else "fedtrain.export"
-    given = base or options.base
+    given = model.base or options.base
     named = [] if given is None else [f"--base={given}"]
-    code = sdk.run(program, str(folder), str(options.out), "--dtype", options.dtype, *named)
+    code = sdk.run(program, str(model.folder), str(options.out), "--dtype", options.dtype, *named)
     if code == 0:
         try:
-            model_card.write_card(folder, options.out, training, options.base)
+            model_card.write_card(model.folder, options.out, model.origin, options.base)
+            recipe_file.write_settings(model.folder, options.out, model.settings)
         except OSError as error:
             raise UsageError(f"cannot write the model card: {error}") from error
     return code

@@ -8,8 +8,9 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from fedoperator.cards import model_card
+from fedoperator.cards import model_card, recipe_file
 from fedoperator.sites.agent import nofollow
+from fedoperator.sites.results import StoredResult
 from fedtrain import contract
 
 SUFFIX = ".adapted"
@@ -24,7 +25,7 @@ def store(
     scratch: Path,
     source: Path,
     out: Path,
-    origin: model_card.Origin,
+    result: StoredResult,
     export: Callable[[Path, Path], None],
 ) -> None:
     """Write the model in the folder `source` below `scratch` to `out`, with a card. The caller
@@ -41,7 +42,8 @@ def store(
     if (copy / contract.MANIFEST_FILE).exists():
         export(copy, out)
         (out / model_card.FILE).unlink(missing_ok=True)
-        model_card.write_card(copy, out, origin.replace(privacy=contract.NO_PRIVACY), None)
+        model_card.write_card(copy, out, result.origin.replace(privacy=contract.NO_PRIVACY), None)
+        recipe_file.write_settings(copy, out, result.recipe)
     else:
         card = _TENSORS_CARD.format(model_card.FINE_TUNED_NOTE)
         (copy / model_card.FILE).write_text(card, encoding="utf-8")

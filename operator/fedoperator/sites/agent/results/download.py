@@ -13,7 +13,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.cards import model_card
+from fedoperator.cards import model_card, recipe_file
 from fedoperator.common import files
 from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import dump_yaml
@@ -138,7 +138,7 @@ class ResultDownload:
         export = functools.partial(self._convert, client)
         scratch, out = self.folder.scratch(name), self._staging / secrets.token_hex(4) / name
         try:
-            adapted.store(scratch, scratch / source, out, self._describe().origin, export)
+            adapted.store(scratch, scratch / source, out, self._describe(), export)
             target.parent.mkdir(exist_ok=True)
             _move_durably(out, target)
         finally:
@@ -184,6 +184,7 @@ class ResultDownload:
         self._convert(client, self._received, out)
         result, base = self._describe(), self._find_local_base()
         model_card.write_card(self._received, out, result.origin, None)
+        recipe_file.write_settings(self._received, out, result.recipe)
         with (out / model_card.FILE).open("a", encoding="utf-8") as card:
             card.write(figures.render_section(self.entry, result.figures, result.criterion))
             if base is not None and self._is_adapter:
@@ -237,6 +238,7 @@ class ResultDownload:
             figures=figures.select(entry, notice.digest),
             metric=notice.card.metric,
             less_is_better=notice.card.less_is_better,
+            recipe=entry.recipe,
         )
 
 

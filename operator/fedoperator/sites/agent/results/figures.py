@@ -13,7 +13,9 @@ from typing import Any
 from fedoperator.api.baseline_status import COLUMNS
 from fedoperator.api.consent import SiteSettings
 from fedoperator.api.recipe import build_command
+from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.cards import model_card
+from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
@@ -47,6 +49,9 @@ def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) ->
     entry = entry.replace(participants={**entry.participants, task.participant: measured})
     if task.role in (Role.TRAIN, Role.EVALUATE):
         entry = entry.replace(privacy=model_card.describe_budget(task.budget))
+        if command := RecipeCommand.parse(offer.trainer):
+            arguments = command.with_answers(given).arguments
+            entry = entry.replace(recipe=RecipeSettings.select(arguments, task.parameters))
     if offer.base is not None:
         entry = entry.replace(base=base_models.subpath(offer.base.digest))
     if given.base_folder is not None:

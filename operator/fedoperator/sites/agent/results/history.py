@@ -8,6 +8,7 @@ from pydantic import Field
 
 from fedoperator.api.base import StatusModel
 from fedoperator.api.guarantee import Exposure
+from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.common.files import write_atomic
 from fedtrain.contract import RecordCounts
 
@@ -56,7 +57,7 @@ class Entry(StatusModel):
         exposure: The worst that the coordinator's notices have said.
         records: What became of the records in the last task, by participant and role.
         notes: The line of metrics that the last few tasks with a budget have left, by offer id.
-        base: As in `StoredResult`.
+        base, recipe: As in `StoredResult`.
         stored: The digest of the final model, once it is in `results/` and in the audit log.
     """
 
@@ -70,6 +71,7 @@ class Entry(StatusModel):
     records: dict[str, dict[str, RecordCounts]] = Field(default_factory=dict)
     notes: dict[str, str] = Field(default_factory=dict)
     base: str | None = None
+    recipe: RecipeSettings | None = None
     stored: str | None = None
 
 

@@ -1,0 +1,71 @@
+"""Writes how a model's training read its records, so that `fedtrain predict` reads new ones alike.
+
+The labels are not among these settings, because the model's config has them.
+"""
+
+import json
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Self
+
+from pydantic import Field
+
+from fedoperator.api.base import StatusModel
+from fedoperator.api.training import Training
+from fedoperator.common.errors import UsageError
+from fedtrain.contract import DOCUMENT_ROLE, MANIFEST_FILE, RECIPE_FILE
+
+_OPTIONS = (
+    *("--column", "--label-map", "--encoding"),
+    *("--system-prompt", "--max-new-tokens", "--shorten-prompts"),
+)
+_PEOPLE = ("--column=patient=", f"--column={DOCUMENT_ROLE}=")
+_PARAMETERS = ("maxLength", "quantization")
+
+
+class RecipeSettings(StatusModel):
+    """The recipe's arguments and parameters that decide what the model gets of a record."""
+
+    arguments: list[str] = Field(default_factory=list)
+    parameters: dict[str, int | str] = Field(default_factory=dict)
+
+    @classmethod
+    def select(cls, arguments: Iterable[str], parameters: Mapping[str, Any]) -> Self:
+        """The settings of a task, whose `arguments` are each `--flag` or `--option=value`."""
+        kept = (word for word in arguments if word.partition("=")[0] in _OPTIONS)
+        values = {name: parameters.get(name) for name in _PARAMETERS}
+        return cls(
+            arguments=[word for word in kept if not word.startswith(_PEOPLE)],
+            parameters={name: one for name, one in values.items() if isinstance(one, int | str)},
+        )
+
+    @classmethod
+    def from_training(
+        cls, training: Training, participant: str | None = None, *, adapted: bool = False
+    ) -> Self | None:
+        """Those of a participant. By default, those that all participants have, or else those of
+        `spec.recipe`. Returns None for a script, and raises UsageError for an unknown name."""
+        spec = training.spec
+        if (recipe := spec.recipe) is None:
+            return None
+        if participant is not None and participant not in spec.by_name:
+            raise UsageError(f"{participant} is not a participant of {training.name}")
+        parameters = spec.fine_tune_parameters if adapted else spec.script_parameters
+        first, *others = (
+            cls.select(recipe.build_arguments(one.recipe, lora=False), parameters)
+            for one in spec.participants
+            if participant in (None, one.name)
+        )
+        if all(other == first for other in others):
+            return first
+        return cls.select(recipe.build_arguments(None, lora=False), parameters)
+
+
+def write_settings(model: Path, out: Path, settings: RecipeSettings | None) -> None:
+    """Write the file into the export of a global model, in place of any that came with it."""
+    if settings is None:
+        (out / RECIPE_FILE).unlink(missing_ok=True)
+        return
+    manifest = json.loads((model / MANIFEST_FILE).read_text(encoding="utf-8"))
+    document = settings.to_dict() | {"baseDigest": manifest.get("base_model")}
+    (out / RECIPE_FILE).write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")

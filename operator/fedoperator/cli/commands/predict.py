@@ -1,0 +1,142 @@
+"""`fedtrain predict MODEL FILE`: add a model's predictions to the records of a file."""
+
+import argparse
+import os
+import tempfile
+from importlib.util import find_spec
+from pathlib import Path
+
+from fedoperator.cards import recipe_file
+from fedoperator.cards.recipe_file import RecipeSettings
+from fedoperator.cli import parsing, sdk
+from fedoperator.cli.commands import export
+from fedoperator.common.errors import UsageError
+from fedoperator.sites import results
+from fedtrain.contract import MANIFEST_FILE, RECIPE_FILE, normalize_encoding
+
+DESCRIPTION = """\
+Apply a model that a recipe has trained to the records of FILE, which may have any format that the
+recipe reads:
+
+  fedtrain predict out new.csv > routed.csv
+
+The output has the same rows and columns, followed by the prediction, a classifier's probability,
+and the reason if a row has no prediction. It is CSV for a table, and JSON Lines otherwise. If FILE
+has the true labels or answers, the scores are printed to standard error.
+
+The columns, lengths and system prompt are those of the training. You need the options for them
+only if FILE differs, or for an export from a version before 0.4.0."""
+
+_PASSED_ON = ("text", "label", "encoding", "system_prompt", "max_length", "max_new_tokens")
+
+
+def add_parser(commands: parsing.Commands) -> None:
+    parser = parsing.add_command(
+        commands,
+        "predict",
+        help="add a model's predictions to the records of a file",
+        description=DESCRIPTION,
+    )
+    add = parser.add_argument
+    add("folder", metavar="MODEL", help="an export, or any DIR that `fedtrain export` takes")
+    add("file", metavar="FILE", type=Path, help="records to predict for")
+    add("--text", metavar="COLUMN", help="column with the text or the prompt")
+    add("--label", metavar="COLUMN", help="column with the true labels, spans or answer, if any")
+    add(
+        "--column",
+        metavar="ROLE=NAME",
+        type=_parse_column,
+        action="append",
+        default=[],
+        help="column with another role of recipe.data.columns, such as context=Subject",
+    )
+    add("--encoding", type=_parse_encoding, help="encoding of FILE, such as gb18030")
+    add("--system-prompt", metavar="TEXT", help="system prompt, or '' for none")
+    add("--max-length", metavar="N", type=_parse_tokens, help="most tokens in a record")
+    add("--max-new-tokens", metavar="N", type=_parse_tokens, help="most tokens in an answer")
+    add(
+        "--participant",
+        metavar="NAME",
+        help="read FILE with this participant's own columns, labelMap and encoding",
+    )
+    add(
+        "--adapted",
+        metavar="PARTICIPANT",
+        help="use the model that this participant has fine-tuned for itself under a privacy budget",
+    )
+    add(
+        "--base",
+        metavar="NAME",
+        help="base model of an adapter or a frozen head: NAME[@REVISION] on the Hugging Face Hub, "
+        "or a directory (default: the training's)",
+    )
+    parsing.add_image_flag(parser)
+    parsing.add_cluster_flags(parser)
+    parser.set_defaults(act=run, merge=False, loads_base=True)
+
+
+def _parse_column(text: str) -> str:
+    if not all(text.partition("=")):
+        raise argparse.ArgumentTypeError(f"{text!r} is not ROLE=NAME, such as context=Subject")
+    return text
+
+
+def _parse_encoding(text: str) -> str:
+    try:
+        return normalize_encoding(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def _parse_tokens(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of tokens; use 1 or more")
+    return int(text)
+
+
+def run(options: argparse.Namespace) -> int:
+    if not os.path.isfile(options.file):
+        raise UsageError(f"{str(options.file)!r} is not a file; name one, such as new.csv")
+    if not all(map(find_spec, ("torch", "transformers", "peft"))):
+        raise UsageError("predict requires extra packages: pip install 'fedtrain[recipes]'")
+    if options.adapted is None and _is_export(given := Path(options.folder)):
+        _refuse_participant(options)
+        return _predict(given, options, options.base)
+    return export.run(options, _predict_with_global_model)
+
+
+def _is_export(folder: Path) -> bool:
+    """A site's result is one too, but its `received` model finds the site's copy of the base."""
+    if any(os.path.exists(folder / name) for name in (MANIFEST_FILE, results.RESULT_FILE)):
+        return False
+    return os.path.isdir(folder) and any(folder.glob("*.safetensors"))
+
+
+def _refuse_participant(options: argparse.Namespace) -> None:
+    if options.participant is not None:
+        raise UsageError("--participant needs a run directory or a training's name; omit the flag")
+
+
+def _predict_with_global_model(model: export.Located, options: argparse.Namespace) -> int:
+    settings = model.settings
+    if options.participant is not None and model.training is not None:
+        adapted = options.adapted is not None
+        settings = RecipeSettings.from_training(
+            model.training, options.participant, adapted=adapted
+        )
+    else:
+        _refuse_participant(options)
+    with tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary:
+        recipe_file.write_settings(model.folder, Path(temporary), settings)
+        named = f"--recipe-file={Path(temporary, RECIPE_FILE)}"
+        return _predict(model.folder, options, model.base or options.base, named)
+
+
+def _predict(folder: Path, options: argparse.Namespace, base: Path | str | None, *more: str) -> int:
+    values = {name.replace("_", "-"): getattr(options, name) for name in _PASSED_ON} | {
+        "base": base
+    }
+    flags = [f"--{name}={value}" for name, value in values.items() if value is not None]
+    flags += (f"--column={column}" for column in options.column)
+    paths = map(str, (folder, options.file))
+    return sdk.run("fedtrain.recipes.prediction", *flags, *more, "--", *paths)

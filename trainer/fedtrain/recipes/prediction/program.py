@@ -1,0 +1,222 @@
+"""The program behind `fedtrain predict`, which holds only a few hundred records at a time."""
+
+import argparse
+import contextlib
+import io
+import itertools
+import sys
+import tempfile
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TextIO
+
+import torch
+from transformers.utils import logging
+
+from fedtrain import export
+from fedtrain.contract import MANIFEST_FILE
+from fedtrain.errors import DataError, FedtrainError
+from fedtrain.log import log
+from fedtrain.recipes.data import DataOptions, Encoded
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
+from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.record_types import Record, UnusableRecord
+from fedtrain.recipes.data.values import join_context
+from fedtrain.recipes.prediction import rows
+from fedtrain.recipes.prediction.models import load_recipe
+from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout
+from fedtrain.recipes.prediction.predictors import PREDICTORS, Case, Predictor
+from fedtrain.recipes.prediction.settings import read_settings
+from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
+from fedtrain.recipes.training.loading import has_fast_bf16
+from fedtrain.recipes.training.runner import ModelRunner
+
+_PROGRESS_SECONDS = 10
+_MAX_NOTES = 10
+_FLAGS = {
+    "set recipe.data.encoding to ": "add --encoding ",
+    "set recipe.data.encoding": "add --encoding",
+    " (at a site, --encoding)": "",
+    "raise recipe.maxLength, or set shortenPrompts if the user's message is long": (
+        "shorten the prompt, or raise --max-length"
+    ),
+}
+"""The readers' remedies are for a manifest, and these are the same for the command."""
+
+
+def parse_flags(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Those of `fedtrain predict`, which checks them. MODEL is an export or a global model."""
+    parser = argparse.ArgumentParser(prog="fedtrain predict")
+    parser.add_argument("model", type=Path)
+    parser.add_argument("file", type=Path)
+    parser.add_argument("--recipe-file", type=Path)
+    for name in ("--base", "--text", "--label", "--encoding", "--system-prompt"):
+        parser.add_argument(name)
+    for name in ("--max-length", "--max-new-tokens"):
+        parser.add_argument(name, type=int)
+    parser.add_argument("--column", action="append", default=[], type=lambda s: s.split("=", 1))
+    return parser.parse_args(arguments)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Write the predictions to standard output, and return the exit code."""
+    flags = parse_flags(arguments)
+    logging.disable_progress_bar()  # type: ignore[no-untyped-call]
+    logging.set_verbosity_error()  # type: ignore[no-untyped-call]
+    out = sys.stdout
+    if isinstance(out, io.TextIOWrapper):
+        out.reconfigure(encoding="utf-8", errors="replace", newline="")
+    try:
+        with (
+            contextlib.redirect_stdout(sys.stderr),  # Whatever a library prints is not a row.
+            tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary,
+        ):
+            predict_file(*load_predictor(flags, Path(temporary)), flags.file, out)
+    except BrokenPipeError:
+        raise
+    except (FedtrainError, ValueError, OSError) as error:
+        print(f"cannot predict: {_reword(str(error))}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _reword(message: str) -> str:
+    for remedy, flag in _FLAGS.items():
+        message = message.replace(remedy, flag)
+    return message
+
+
+def load_predictor(flags: argparse.Namespace, temporary: Path) -> tuple[Predictor, DataOptions]:
+    folder = flags.model
+    if (folder / MANIFEST_FILE).exists():
+        export.export(flags.model, folder := temporary, base=flags.base)
+    settings, bf16 = read_settings(folder, flags), has_fast_bf16()
+    recipe = load_recipe(folder, settings, flags.base, bf16=bf16)
+    runner = ModelRunner(recipe, bf16=bf16)
+    recipe.model.eval()
+    with torch.no_grad():
+        runner.fit_evaluation(settings.tuning)
+    columns = settings.args.column
+    options = DataOptions(
+        files=(),
+        columns={role: name for role, name in columns if role != "context"},
+        context=tuple(name for role, name in columns if role == "context"),
+        max_length=recipe.limit_length(settings.tuning.max_length),
+        vocabulary_size=recipe.count_vocabulary(),
+        encoding=flags.encoding or rows.inherit_encoding(flags.file, settings.args.encoding),
+    )
+    return PREDICTORS[settings.recipe](runner, options), options
+
+
+@torch.no_grad()
+def predict_file(predictor: Predictor, options: DataOptions, path: Path, out: TextIO) -> None:
+    """Raises DataError if the file cannot be read, before any output, or has no usable record."""
+    columns, notes = rows.InputColumns(options, predictor.encoder), list[str]()
+    layout = Layout(rows.read_rows(path, options, predictor.encoder, columns, notes))
+    if not layout.count:
+        raise DataError("NoSamples", f"{path.name} has no records")
+    own = [*predictor.columns, "reason"]
+    if (names := layout.choose_names(own)) != own:
+        notes.append(f"the new columns are {', '.join(names)}, because the usual names are taken")
+    for note in notes[:_MAX_NOTES]:
+        log(note)
+    writer = CsvWriter(out, layout, names) if layout.keys else JsonWriter(out, names)
+    reader = _CaseReader(predictor, columns, path.name)
+    records = rows.read_rows(path, options, predictor.encoder, columns, [])
+    for chunk in _take_chunks(records, layout.count):
+        cases = [reader.read(record) for record in chunk]
+        results = predictor.predict([case for case in cases if isinstance(case, Case)])
+        for record, case in zip(chunk, cases, strict=True):
+            if isinstance(case, Case):
+                writer.write(record, [*next(results), None])
+            else:
+                where = "" if record.whole else f"{record.location}: "
+                writer.write(record, [*(None for _ in own[1:]), _reword(f"{where}{case}")])
+        out.flush()
+    for line in reader.describe(options.max_length):
+        log(_reword(line))
+    if not reader.counts.used:
+        raise DataError("NoSamples", f"{path.name} has no usable record")
+
+
+def _take_chunks(records: Iterable[Record], total: int) -> Iterator[list[Record]]:
+    """Yield as many records at a time as an evaluation takes, and report the progress."""
+    rest, done, reported = iter(records), 0, time.monotonic()
+    while chunk := list(itertools.islice(rest, SORTED_TOGETHER)):
+        yield chunk
+        done += len(chunk)
+        if done < total and time.monotonic() - reported >= _PROGRESS_SECONDS:
+            log(f"{done:,} of {total:,} records")
+            reported = time.monotonic()
+
+
+class _CaseReader:
+    """Encodes records, and counts those that cannot be predicted, or only not be scored."""
+
+    def __init__(self, predictor: Predictor, columns: Columns, name: str) -> None:
+        self._predictor, self._columns = predictor, columns
+        self.counts, self._unscored = Counts(name, 1), Counts(name, 1)
+        self._has_truth, self._tokens, self._unknown = False, 0, 0
+
+    def read(self, record: Record) -> Case | UnusableRecord:
+        try:
+            case = self._encode(record)
+        except UnusableRecord as problem:
+            self.counts.skip(record.location, problem)
+            return problem.with_traceback(None)
+        self.counts.used += 1
+        self.counts.cut += case.asked.was_cut
+        self.counts.remark(record.location, case.asked.remarks)
+        for row in case.asked.rows:
+            self._tokens += len(row.ids)
+            self._unknown += sum(
+                token == self._predictor.encoder.unknown_token for token in row.ids
+            )
+        return case
+
+    def _encode(self, record: Record) -> Case:
+        if isinstance(record.values, UnusableRecord):
+            raise UnusableRecord(str(record.values))
+        predictor, columns = self._predictor, self._columns
+        values = join_context(record.values, columns)
+        tested: Encoded | None = None
+        unscored = None
+        if (truth := predictor.find_truth(values, columns)) is not None:
+            self._has_truth |= bool(truth) and not isinstance(truth, UnusableRecord)
+            try:
+                tested = predictor.encoder.encode(values, columns)
+            except UnusableRecord as problem:
+                unscored = problem
+        case = Case(values, predictor.choose_input(values, columns, tested), tested)
+        if unscored:
+            self._unscored.skip(record.location, unscored)
+        return case
+
+    def describe(self, max_length: int) -> Iterator[str]:
+        counts, predictor = self.counts, self._predictor
+        yield f"{counts.source}: predicted {counts.used:,} of {_count(counts.read, 'record')}"
+        yield from (f"no prediction for {one}" for one in counts.list_causes(counts.skipped))
+        yield from counts.list_causes(counts.remarks)
+        if self._unknown > MAX_UNKNOWN_SHARE * self._tokens:
+            share = f"{self._unknown / self._tokens:.0%}"
+            yield f"warning: the model does not know {share} of the tokens; check the language"
+        if counts.cut:
+            yield f"cut {_count(counts.cut, 'record')} at maxLength {max_length}"
+        if predictor.cut_answers:
+            answers = _count(predictor.cut_answers, "answer")
+            yield f"{answers} may be cut short; raise --max-new-tokens"
+        # A wholly empty column is yet to be filled, and doesn't say that no label applies.
+        if not self._has_truth:
+            return
+        unscored = self._unscored
+        yield from (f"not scored: {one}" for one in unscored.list_causes(unscored.skipped))
+        if predictor.scored:
+            scores = sorted(predictor.compute_scores().items())
+            listed = "  ".join(f"{name} {value:.4g}" for name, value in scores)
+            yield f"scores for {_count(predictor.scored, 'record')}: {listed}"
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
