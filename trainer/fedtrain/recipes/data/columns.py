@@ -34,12 +34,17 @@ def fold_text(text: str) -> str:
     return " ".join(plain.casefold().split())
 
 
+class TableRow(dict[str, object]):
+    """A row's cells by their folded names. Unlike a JSON record, it has all columns of its file."""
+
+
 class Columns:
     """Finds the columns that `recipe.data.columns` names, or else those of a known shape.
 
     Args:
         flatten: See `Encoder.flatten`.
         context: The names of the columns that get the roles `context 1`, `context 2` and so on.
+        unread: See `Encoder.unread_formats`.
         whole_rows: Whether the readers also keep all other columns, in `Record.whole`.
     """
 
@@ -50,9 +55,10 @@ class Columns:
         flatten: Callable[[dict[str, object]], dict[str, object]] = dict,
         context: Sequence[str] = (),
         *,
+        unread: str = "",
         whole_rows: bool = False,
     ) -> None:
-        self._flatten, self.whole_rows = flatten, whole_rows
+        self._flatten, self._unread, self.whole_rows = flatten, unread, whole_rows
         self.context_roles = [f"context {number}" for number, _ in enumerate(context, 1)]
         self._mapping = {**mapping, **dict(zip(self.context_roles, context, strict=True))}
         self._further = [*self.context_roles, *({"patient"} & set(mapping))]
@@ -89,9 +95,25 @@ class Columns:
         """Like `match`, for a JSON record, which may leave out a context that is empty."""
         return self.match([*record, *map(self.name, self.context_roles)])
 
+    def is_export(self, names: Sequence[str]) -> bool:
+        """Whether a header is that of an annotation tool, so that its rows need `pick_row`."""
+        row = _make_empty_row(names)
+        return self._flatten(row) != row
+
+    def pick_row(
+        self, names: Sequence[str], cells: Sequence[object]
+    ) -> tuple[dict[str, object], list[str]]:
+        """The values of a row in an export by their roles, and the names of its columns."""
+        pairs = zip(map(normalize_name, names), cells, strict=False)
+        flat = self._flatten(TableRow(_make_empty_row(names) | dict(pairs)))
+        roles = self.match(names) or {}
+        shown = [name for name, cell in flat.items() if cell != "" or name in roles.values()]
+        return {role: flat.get(name) for role, name in roles.items()}, shown
+
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         """Return the folded name for each role of the shape that `names` have, or None."""
-        present = {normalize_name(name) for name in names}
+        row = _make_empty_row(names)
+        present = {*row, *self._flatten(row)}
         for required, optional in self._shapes:
             needed = (*required, *self._further)
             found = {role: normalize_name(self.name(role)) for role in needed}
@@ -140,4 +162,10 @@ class Columns:
         remedy = "map yours in recipe.data.columns, or at a site with --column ROLE=NAME"
         if "patient" in self._mapping:
             remedy += ", and the last one with --person-column"
+        if self._unread:
+            remedy += f". These formats need converting: {self._unread}"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")
+
+
+def _make_empty_row(names: Sequence[str]) -> TableRow:
+    return TableRow((normalize_name(name), "") for name in names)

@@ -7,9 +7,10 @@ data sets quote nothing. Without a budget, the whole file tells which it is, and
 import csv
 import io
 import itertools
+import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TextIO
+from typing import TextIO, cast
 
 from fedtrain.recipes.data import tables
 from fedtrain.recipes.data.columns import Columns
@@ -18,6 +19,7 @@ from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     DamagedRecord,
     Location,
+    MultilineCell,
     Record,
     too_large_error,
 )
@@ -64,6 +66,7 @@ def read_csv(
         raise columns.missing_error(location.at(1))
     separator, (end, names) = dialect
     with open_text(path, encoding, private=private) as file:
+        cast("io.TextIOWrapper", file).reconfigure(newline="")  # `_Rows` notes the line ends
         *_, last = (file.readline() for _ in range(end))
         spaced = f"{separator} " in last
         if spaced:  # The reader has dropped these spaces, by which `read_rows` knows padding.
@@ -94,6 +97,7 @@ class _Rows:
         self._size = 0
         self._second_line: int | None = None  # where it starts in the file, if the row has one
         self._last_line = ""  # of a row that has several
+        self._ends: list[str] = []  # of the row's lines, as the file has them
 
     def read(self, *, tries_unquoted: bool) -> Iterator[tables.Row]:
         """Read CSV; with `tries_unquoted`, a line that is a row only without quoting is one."""
@@ -112,7 +116,10 @@ class _Rows:
             elif tries_unquoted and self._may_join_rows(line):
                 yield number, DamagedRecord(MAY_JOIN_ROWS)
             else:
-                yield number, DamagedRecord(STRAY_QUOTE) if cells is None else cells
+                yield (
+                    number,
+                    DamagedRecord(STRAY_QUOTE) if cells is None else self._note_ends(cells),
+                )
 
     def read_unquoted(self) -> Iterator[tables.Row]:
         for number, line in self._read_first_lines():
@@ -135,6 +142,28 @@ class _Rows:
         self._file.seek(start)
         self._line = header
         return found
+
+    def _note_ends(self, cells: list[str]) -> list[str]:
+        """Give the cells of the row that was parsed last their own line ends as well."""
+        if self._second_line is None:
+            return cells
+        ends = iter(self._ends)
+
+        def note(cell: str) -> str:
+            noted = MultilineCell(cell)
+            noted.written = re.sub("\n", lambda _: next(ends, "\n"), cell)
+            return noted
+
+        return [note(cell) if "\n" in cell else cell for cell in cells]
+
+    def _read_line(self) -> str | None:
+        line = read_line(self._file, private=self._private)
+        if line is None or not line.endswith(("\r", "\n")):
+            return line
+        content = line.rstrip("\r\n")
+        if self._size <= MAX_RECORD_CHARACTERS:
+            self._ends.append(line[len(content) :])
+        return f"{content}\n"
 
     def _is_row(self, cells: list[str] | None) -> bool:
         return cells is not None and tables.has_width(cells, self._width)
@@ -161,14 +190,17 @@ class _Rows:
             return None
 
     def _read_first_lines(self) -> Iterator[tuple[int, str]]:
-        while (line := read_line(self._file, private=self._private)) is not None:
+        while True:
+            self._size, self._ends = 0, []
+            if (line := self._read_line()) is None:
+                return
             self._line += 1
             yield self._line, line
 
     def _read_further_lines(self) -> Iterator[str]:
         """Yield the lines that the parser asks for, because it is inside quotes."""
         self._second_line = self._file.tell()
-        while (line := read_line(self._file, private=self._private)) is not None:
+        while (line := self._read_line()) is not None:
             self._line += 1
             self._size += len(line)
             self._last_line = line

@@ -64,6 +64,9 @@ def find_files(
         names |= found
     known = [*EXTENSIONS, *extensions]
     for name in sorted(names):
+        if name.lower().endswith(".ann"):
+            cause = "brat's format is not read; convert it to JSON Lines with text and spans"
+            raise unreadable_error(Location(name), cause)
         if PurePosixPath(name).suffix.lower() not in known:
             formats = ", ".join(known)
             raise unreadable_error(

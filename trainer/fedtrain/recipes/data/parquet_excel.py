@@ -9,6 +9,7 @@ import re
 import warnings
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -68,10 +69,12 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
         with parquet.ParquetFile(path, buffer_size=1 << 16, pre_buffer=False) as file:
             header = file.schema_arrow.names
             names = {role: header[at] for role, at in columns.locate(header, location).items()}
-            wanted = None if columns.whole_rows else list(set(names.values()))
+            is_export = columns.is_export(header)
+            pick = partial(_pick_export, columns) if is_export else partial(_pick, names=names)
+            wanted = None if columns.whole_rows or is_export else list(set(names.values()))
             batches = file.iter_batches(64, columns=wanted, use_threads=False)
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
-                values = row if isinstance(row, UnusableRecord) else try_record(_pick, row, names)
+                values = row if isinstance(row, UnusableRecord) else try_record(pick, row)
                 if columns.whole_rows and not isinstance(row, UnusableRecord):
                     whole = WholeRow(list(row), list(row.values()))
                     yield Record(rows.at(number), values, header, whole=whole)
@@ -96,10 +99,18 @@ def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
 
 
 def _pick(row: Mapping[str, object], names: Mapping[str, str]) -> dict[str, object]:
-    values = {role: stringify(row[name]) for role, name in names.items()}
+    return _limit_size({role: stringify(row[name]) for role, name in names.items()})
+
+
+def _limit_size(values: dict[str, object]) -> dict[str, object]:
     if _count_characters(values) > MAX_RECORD_CHARACTERS:
         raise too_large_error()
     return values
+
+
+def _pick_export(columns: Columns, row: Mapping[str, object]) -> dict[str, object]:
+    values, _ = columns.pick_row(list(row), [stringify(cell) for cell in row.values()])
+    return _limit_size(values)
 
 
 def read_workbook(

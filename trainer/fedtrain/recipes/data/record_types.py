@@ -43,6 +43,12 @@ class LeftOut(UnusableRecord):
     """A record that its annotator rejected or that nobody annotated, which is no damage."""
 
 
+class MultilineCell(str):
+    """A CSV cell with Unix line ends. Offsets may count those of the file, as in `written`."""
+
+    written: str
+
+
 @dataclass(frozen=True, slots=True)
 class Document:
     """Consecutive records of one person without an id. A copy of them has the same `digest`."""

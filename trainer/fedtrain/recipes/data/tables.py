@@ -66,7 +66,7 @@ def read_rows(
     # Spaces around the header's names show that the file is aligned, and are no part of the values.
     padded = delimited and any(name != name.strip() for name in names[:width])
     named = names[:width]
-    shortest, titles = sys.maxsize, _fold(named)
+    shortest, titles, is_export = sys.maxsize, _fold(named), columns.is_export(named)
 
     def keep_whole(cells: Sequence[str]) -> WholeRow | None:
         if not columns.whole_rows:
@@ -98,6 +98,10 @@ def read_rows(
             yield Record(location.at(number), UnusableRecord(cause), whole=keep_whole(cells))
             continue
         shortest = min(shortest, len(cells))
+        if is_export:
+            picked, shown = columns.pick_row(named, [c.strip() for c in cells] if padded else cells)
+            yield Record(location.at(number), picked, shown, whole=keep_whole(cells))
+            continue
         values = {role: cells[at] if at < len(cells) else "" for role, at in positions.items()}
         if padded:
             values = {role: value.strip() for role, value in values.items()}

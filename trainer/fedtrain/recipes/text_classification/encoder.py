@@ -1,31 +1,84 @@
 """Reads a record's text and its labels."""
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row
 from fedtrain.recipes.data.column_report import advise_context
-from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
+from fedtrain.recipes.data.columns import Columns, Shape
+from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer, find_unknown_token
+from fedtrain.recipes.data.exports import warn_of_old_reading
 from fedtrain.recipes.data.labels import Labels, UnknownLabel
-from fedtrain.recipes.data.lists import parse_list
-from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
+from fedtrain.recipes.data.record_types import (
+    MAX_RECORD_CHARACTERS,
+    LeftOut,
+    UnusableRecord,
+    try_record,
+)
 from fedtrain.recipes.data.values import read_text
-
-_LABEL_COLUMNS = ("label", "labels", "category")
-_SEPARATORS = ("\n", ";", "|", ",", "#")  # doccano joins labels with the last one
-_ANY_SEPARATOR = re.compile("|".join(map(re.escape, _SEPARATORS)))
+from fedtrain.recipes.text_classification.choices import LABEL_COLUMNS, ChoiceExports, pick_labels
+from fedtrain.recipes.text_classification.label_cells import is_multi_hot, read_label_names
 
 
-class LabeledTextEncoder(Encoder):
+class LabeledTextReader:
+    """Reads the text and the labels of a record, for which it needs no tokenizer."""
+
+    shapes: Sequence[Shape] = tuple((("text", name), ()) for name in LABEL_COLUMNS)
+    unread_formats = "spaCy's cats, and one 0/1 column for each label"
+
+    def __init__(
+        self,
+        options: DataOptions,
+        classes: Sequence[str],
+        label_map: Mapping[str, str],
+        *,
+        multi_label: bool,
+    ) -> None:
+        self._options, self._is_multi, self._end = options, multi_label, len(classes)
+        self._labels = Labels(classes, label_map, folds_width=not options.keeps_old_reading)
+        self._exports = ChoiceExports(options, self._is_label)
+
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        return self._exports.flatten(record)
+
+    def read_values(self, values: Mapping[str, object], columns: Columns) -> tuple[str, list[int]]:
+        """The text, and the positions of its labels in `classes`.
+
+        Raises UnusableRecord, such as LeftOut, or UnknownLabel with the name of a new label.
+        """
+        labels = self._read_labels(values, columns, self._options.keeps_old_reading)
+        return read_text(values["text"], f"column {columns.name('text')}"), labels
+
+    def _is_label(self, word: str) -> bool:
+        return self._labels.find(word) is not None
+
+    def _read_labels(self, values: Mapping[str, object], columns: Columns, old: bool) -> list[int]:
+        role = next(name for name in LABEL_COLUMNS if name in values)
+        what = f"column {columns.name(role)}"
+        value = pick_labels(values[role], what, old=old)
+        if value == [] and not self._is_multi:
+            raise LeftOut("the record is not annotated with any label")
+        words = read_label_names(value, what, self._is_label, multi_label=self._is_multi, old=old)
+        if not old and is_multi_hot(words, self._end):
+            raise UnusableRecord(
+                f"{what} looks multi-hot, with a 0 or 1 for each label; write the labels' names"
+            )
+        found = set()
+        for word in words:
+            if (position := self._labels.find(word)) is None:
+                raise UnknownLabel(what, word)
+            found.add(position)
+        if not self._is_multi and len(found) != 1:
+            cause = "has several labels; set recipe.multiLabel" if found else "is empty"
+            raise UnusableRecord(f"{what} {cause}")
+        return sorted(found)
+
+
+class LabeledTextEncoder(LabeledTextReader, Encoder):
     """Makes one row, whose labels are positions in `classes`.
 
     With `multi_label`, `len(classes)` follows them, so that a row without any still has an entry.
     """
-
-    shapes = tuple((("text", name), ()) for name in _LABEL_COLUMNS)
 
     def __init__(
         self,
@@ -36,8 +89,12 @@ class LabeledTextEncoder(Encoder):
         *,
         multi_label: bool,
     ) -> None:
-        self._tokenizer, self._options, self._is_multi = tokenizer, options, multi_label
-        self._labels, self._end = Labels(classes, label_map), len(classes)
+        super().__init__(options, classes, label_map, multi_label=multi_label)
+        self._tokenizer = tokenizer
+        self.label_names, self.unknown_token = classes, find_unknown_token(tokenizer)
+
+    def find_label(self, word: str) -> int | None:
+        return self._labels.find(word)
 
     def describe(self) -> object:
         tokenizer = describe_tokenizer(self._tokenizer)
@@ -53,12 +110,16 @@ class LabeledTextEncoder(Encoder):
             raise ContractError("BadTokenizer", message)
 
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        role = next(name for name in _LABEL_COLUMNS if name in values)
-        labels = self._read_labels(values[role], f"column {columns.name(role)}")
-        text = read_text(values["text"], f"column {columns.name('text')}")
+        text, labels = self.read_values(values, columns)
         ids, was_cut = self.tokenize(text)
         row = Row(ids, [*labels, self._end] if self._is_multi else labels)
-        return Encoded(rows=[row], key=text, content=[text, str(labels)], was_cut=was_cut)
+        content, remarks = [text, str(labels)], tuple[str, ...]()
+        if self._options.keeps_old_reading:
+            now = try_record(self._read_labels, values, columns, False)
+            remarks = warn_of_old_reading(labels, now, "give it other labels")
+        return Encoded(
+            rows=[row], key=text, content=content, labels=labels, was_cut=was_cut, remarks=remarks
+        )
 
     def tokenize(self, text: str) -> tuple[list[int], bool]:
         """The tokens of a text, and whether it was cut. Raises UnusableRecord."""
@@ -72,31 +133,3 @@ class LabeledTextEncoder(Encoder):
         if known is not None and max(ids) >= known:
             raise UnusableRecord("the record has a token that the model does not know")
         return ids, was_cut
-
-    def _read_labels(self, value: object, what: str) -> list[int]:
-        if not isinstance(value, list):
-            # An empty cell says that no label applies, but JSON's null says nothing.
-            value = self._split(read_text(value, what, required=value is None))
-        words = (read_text(item, what, required=False) for item in value)
-        found = set()
-        for word in filter(str.strip, words):
-            if (position := self._labels.find(word)) is None:
-                raise UnknownLabel(what, word)
-            found.add(position)
-        if not self._is_multi and len(found) != 1:
-            cause = "has several labels; set recipe.multiLabel" if found else "is empty"
-            raise UnusableRecord(f"{what} {cause}")
-        return sorted(found)
-
-    def _split(self, cell: str) -> list[Any]:
-        """The labels in a cell. A label may contain a separator, so known labels decide."""
-        if self._labels.find(cell) is not None:
-            return [cell]
-        if (listed := parse_list(cell)) is not None:
-            return listed
-        splits = [*(cell.split(mark) for mark in _SEPARATORS), _ANY_SEPARATOR.split(cell)]
-        for words in splits:
-            known = [self._labels.find(word) is not None for word in words if word.strip()]
-            if known and all(known):
-                return words
-        return splits[-1] if self._is_multi else [cell]

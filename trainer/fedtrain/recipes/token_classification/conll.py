@@ -32,7 +32,7 @@ from fedtrain.recipes.data.record_types import (
 from fedtrain.recipes.token_classification.conll_layout import Header, find_layout, split_line
 from fedtrain.recipes.token_classification.documents import Sentence, assign_people
 
-EXTENSIONS = (".conll", ".iob", ".iob2", ".bio")
+EXTENSIONS = (".conll", ".iob", ".iob2", ".bio", ".bioes", ".bmes")
 SHARED_EXTENSIONS = (".tsv", ".txt", ".csv")
 """Files that may be CoNLL or a table."""
 
@@ -42,6 +42,7 @@ NEW_DOCUMENT = re.compile(r"# *newdoc(?:[ _]id *[=:].*)?\s*")
 ATTRIBUTE = re.compile(r"# *(\w[^\t=:]*)[=:](.*)")
 LIST_OF_TAGS = re.compile(r"(O|\d+) |.* (O|\d+|[BIESLU]-\S+)( |$)")
 """A cell with several tags; the name of one kind may have spaces too."""
+WEBANNO = "#FORMAT=WebAnno"
 ADD_HEADER = "name the columns token and tag in a header"
 
 
@@ -93,6 +94,11 @@ def _find_format(
         stated=options.encoding,
         keeps_old_reading=options.keeps_old_reading,
     )
+    if next(_read_lines(path, encoding, location, private=private), "").startswith(WEBANNO):
+        cause = "WebAnno TSV has IDs where CoNLL has words; export the layer as CoNLL 2002"
+        if not options.keeps_old_reading:
+            raise unreadable_error(location, cause)
+        notes.append(f"warning: {location} is misread as it was before 0.4.0: {cause}")
     layout = find_layout(_read_lines(path, encoding, location, private=private), columns, is_tag)
     if layout is False and extension in EXTENSIONS:
         raise unreadable_error(location, "the file is a table; name it .csv or .tsv")
@@ -129,7 +135,7 @@ class _Reader:
         options: DataOptions,
     ) -> None:
         self._header, self._location, self._is_tag = header, location, is_tag
-        self._private = options.private
+        self._private, self._keeps_old_reading = options.private, options.keeps_old_reading
         self._person_name = normalize_name(options.columns.get("patient", "patient"))
         self._needs_person = "patient" in options.columns
         self._sentence = _Draft()
@@ -148,6 +154,8 @@ class _Reader:
         for number, line in enumerate(lines, 1):
             is_title = header is not None and number <= header.line
             cells = split_line(line, header.separator if header else None)
+            if line.startswith(" ") and len(cells) == 1 and self._is_tag(cells[0]):
+                cells = cells if self._keeps_old_reading else ["", *cells]  # The token is a space.
             if len(line) > MAX_RECORD_CHARACTERS:
                 if header:  # It must not make the sentence of the person above it unusable.
                     yield from self._follow_columns(header, cells)

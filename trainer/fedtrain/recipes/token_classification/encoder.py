@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.encoding import (
     IGNORED,
     Encoded,
@@ -16,12 +16,18 @@ from fedtrain.recipes.data.encoding import (
     describe_tokenizer,
     find_unknown_token,
 )
+from fedtrain.recipes.data.exports import warn_of_old_reading
 from fedtrain.recipes.data.lists import read_words
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
 from fedtrain.recipes.token_classification import conll
 from fedtrain.recipes.token_classification.entities import Entity, TaggedText
-from fedtrain.recipes.token_classification.spans import flatten_task, read_spans
+from fedtrain.recipes.token_classification.span_exports import (
+    SPAN_COLUMNS,
+    TAG_COLUMNS,
+    SpanExports,
+)
+from fedtrain.recipes.token_classification.spans import read_spans
 from fedtrain.recipes.token_classification.tags import Kinds, join_tokens
 from fedtrain.recipes.token_classification.windows import (
     Window,
@@ -34,23 +40,51 @@ from fedtrain.recipes.token_classification.windows import (
     tag_words,
 )
 
-TAG_COLUMNS = ("tags", "ner_tags", "labels")
-SPAN_COLUMNS = ("spans", "entities", "label", "labels")
 SPLIT_WORD = "has an entity that begins or ends inside a word or token, and so counts as missed"
 
 
-class TagEncoder(Encoder):
+class TagReader:
+    """Reads the text and the entities of a record, for which it needs no tokenizer."""
+
+    shapes: Sequence[Shape] = (
+        *((("tokens", name), ()) for name in TAG_COLUMNS),
+        *((("text", name), ()) for name in SPAN_COLUMNS),
+    )
+    extensions: Sequence[str] = conll.EXTENSIONS
+    unread_formats = "brat, and Argilla's spans unless columns.spans is QUESTION.responses"
+
+    def __init__(self, options: DataOptions, kinds: Kinds) -> None:
+        self._options, self._kinds, self._exports = options, kinds, SpanExports(options)
+
+    def read_file(
+        self, path: Path, columns: Columns, location: Location, notes: list[str]
+    ) -> Iterator[Record] | None:
+        return conll.open_conll(path, columns, location, notes, self._kinds.is_tag, self._options)
+
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        return self._exports.flatten(record)
+
+    def read_values(self, values: Mapping[str, object], columns: Columns) -> TaggedText:
+        """Raises UnusableRecord, such as LeftOut, or UnknownLabel with the name of a new kind."""
+        return self._read(values, columns, self._options.keeps_old_reading)
+
+    def _read(self, values: Mapping[str, object], columns: Columns, old: bool) -> TaggedText:
+        first, others = ("tokens", TAG_COLUMNS) if "tokens" in values else ("text", SPAN_COLUMNS)
+        second = next(role for role in others if role in values)
+        names = f"column {columns.name(first)}", f"column {columns.name(second)}"
+        if first == "text":
+            return read_spans(values[first], values[second], self._kinds, names, old=old)
+        tokens, tags = read_words(values[first], names[0]), read_words(values[second], names[1])
+        return join_tokens(tokens, tags, self._kinds, names, old=old)
+
+
+class TagEncoder(TagReader, Encoder):
     """Encodes tagged tokens and texts with spans.
 
     Args:
         classes: What each of the model's outputs means.
     """
 
-    shapes = (
-        *((("tokens", name), ()) for name in TAG_COLUMNS),
-        *((("text", name), ()) for name in SPAN_COLUMNS),
-    )
-    extensions = conll.EXTENSIONS
     has_entities = True
 
     def __init__(
@@ -60,7 +94,8 @@ class TagEncoder(Encoder):
         kinds: Kinds,
         classes: Sequence[WordClass],
     ) -> None:
-        self._tokenizer, self._options, self._kinds = tokenizer, options, kinds
+        super().__init__(options, kinds)
+        self._tokenizer = tokenizer
         self._call = choose_call(tokenizer, options.max_length)
         self._classes = {meaning: number for number, meaning in enumerate(classes)}
         self.label_names, self.unknown_token = kinds.labels, find_unknown_token(tokenizer)
@@ -79,30 +114,21 @@ class TagEncoder(Encoder):
             message = f"model.base cannot tokenize a made-up record: {problem}"
             raise ContractError("BadTokenizer", message)
 
-    def read_file(
-        self, path: Path, columns: Columns, location: Location, notes: list[str]
-    ) -> Iterator[Record] | None:
-        return conll.open_conll(path, columns, location, notes, self._kinds.is_tag, self._options)
-
     def has_sentences(self, path: Path) -> bool:
         columns = Columns(self._options.columns, self.shapes)
         return conll.lacks_person_column(path, columns, self._kinds.is_tag, self._options)
 
-    def flatten(self, record: dict[str, object]) -> dict[str, object]:
-        return flatten_task(record, self._options.columns.get("spans", "spans"))
-
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        return self._tokenize(self.read_values(values, columns))
-
-    def read_values(self, values: Mapping[str, object], columns: Columns) -> TaggedText:
-        """The text and the entities of a record. Raises UnusableRecord."""
-        first, others = ("tokens", TAG_COLUMNS) if "tokens" in values else ("text", SPAN_COLUMNS)
-        second = next(role for role in others if role in values)
-        names = f"column {columns.name(first)}", f"column {columns.name(second)}"
-        if first == "text":
-            return read_spans(values[first], values[second], self._kinds, names)
-        tokens, tags = read_words(values[first], names[0]), read_words(values[second], names[1])
-        return join_tokens(tokens, tags, self._kinds, names)
+        tagged = self.read_values(values, columns)
+        encoded = self._tokenize(tagged)
+        if not self._options.keeps_old_reading:
+            return encoded
+        now = try_record(self._read, values, columns, False)
+        difference = "find other entities in it"
+        if isinstance(now, TaggedText) and now.text != tagged.text:
+            difference = "not put a space after each of its tokens"
+        warnings = warn_of_old_reading(tagged, now, difference)
+        return dataclasses.replace(encoded, remarks=[*encoded.remarks, *warnings])
 
     def _tokenize(self, tagged: TaggedText) -> Encoded:
         visible = count_visible(tagged.text)

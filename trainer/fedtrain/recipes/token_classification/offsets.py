@@ -16,6 +16,9 @@ from fedtrain.recipes.data.record_types import UnusableRecord
 
 Range = tuple[int, int]
 
+UNITS = ("code points", "utf-16", "code points lf", "utf-16 lf")
+"""The ways of counting that a record can state; with `lf`, CRLF is one character."""
+
 ASTRAL = re.compile("[\U00010000-\U0010ffff]")
 # Thai, Lao, Tibetan, Burmese, Khmer, Chinese and Japanese have no spaces between words, and Korean
 # has none before a particle.
@@ -37,11 +40,12 @@ def normalize_text(text: str) -> str:
     return unicodedata.normalize("NFC", text.replace("\r\n", "\n").replace("\r", "\n"))
 
 
-def locate_spans(raw: str, spans: Sequence[Span], *, is_cell: bool) -> list[Range]:
+def locate_spans(raw: str, spans: Sequence[Span], *, is_cell: bool, unit: str = "") -> list[Range]:
     """Return where each span is in `normalize_text(raw)`, without space at its ends.
 
     Args:
-        is_cell: Whether the text comes from a table, whose reader has turned CRLF into LF.
+        is_cell: Whether the text comes from a table, whose line ends may have been changed.
+        unit: One of `UNITS`, if the record states how its offsets count.
 
     Raises:
         UnusableRecord: No way of counting fits all spans, or two that disagree do.
@@ -49,6 +53,12 @@ def locate_spans(raw: str, spans: Sequence[Span], *, is_cell: bool) -> list[Rang
     if not spans:
         return []
     text, fitting, problems = normalize_text(raw), list[list[Range]](), list[str]()
+    if unit:
+        countings = list(_list_countings(raw.replace("\r\n", "\n") if "lf" in unit else raw))
+        found = _apply(text, countings[-1 if "utf" in unit else 0], spans)
+        if isinstance(found, str):
+            raise UnusableRecord(found)
+        return found
     is_quoted = all(span.quote is not None for span in spans)
 
     def attempt(counted: str) -> None:
@@ -68,7 +78,8 @@ def locate_spans(raw: str, spans: Sequence[Span], *, is_cell: bool) -> list[Rang
     if len(fitting) > 1 and not is_quoted:
         raise UnusableRecord(
             "the spans depend on whether an emoji, an accent or a line end counts as one "
-            "character or two; give each span its text"
+            "character or two; give each span its text, or add a column offset_unit with one of "
+            + ", ".join(UNITS)
         )
     return fitting[0]
 

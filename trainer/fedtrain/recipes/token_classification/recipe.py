@@ -13,6 +13,7 @@ from transformers import AutoModelForTokenClassification
 from fedtrain.contract import LabelCounts
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.token_classification.encoder import TagEncoder, unpack_extra
+from fedtrain.recipes.token_classification.entities import Entity
 from fedtrain.recipes.token_classification.scoring import Guess, find_entities
 from fedtrain.recipes.token_classification.tags import Kinds, name_classes
 from fedtrain.recipes.token_classification.windows import WordClass, choose_call
@@ -59,7 +60,9 @@ class TokenClassification(Recipe):
         return min(max_length, int(self.tokenizer.model_max_length))
 
     def create_encoder(self, options: DataOptions) -> TagEncoder:
-        kinds = Kinds(self._labels, self.args.label_map or {})
+        kinds = Kinds(
+            self._labels, self.args.label_map or {}, folds_width=not options.keeps_old_reading
+        )
         return TagEncoder(self.tokenizer, options, kinds, self._classes)
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
@@ -85,17 +88,23 @@ class TokenClassification(Recipe):
 
     def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
         entities, windows = unpack_extra(record["extra"])
-        guesses = []
-        for words, (loss, classes, chances) in zip(windows, predictions, strict=True):
+        for words, (loss, *_) in zip(windows, predictions, strict=True):
             sums[:2] += loss, len(words)
-            guesses.append(
-                [Guess(w, self._classes[classes[w.token]], chances[w.token]) for w in words]
-            )
-        truth, found = set(entities), find_entities(guesses)
+        truth, found = set(entities), self.choose_entities(record, predictions)
         groups = truth & found, found - truth, truth - found
         for counts, group in zip(sums[2:].reshape(3, -1), groups, strict=True):
             for entity in group:
                 counts[entity.kind] += 1
+
+    def choose_entities(self, record: Record, predictions: Sequence[Any]) -> set[Entity]:
+        """The entities that `predict` has found in the windows of a record."""
+        windows = zip(unpack_extra(record["extra"])[1], predictions, strict=True)
+        return find_entities(
+            [
+                [Guess(w, self._classes[classes[w.token]], chances[w.token]) for w in words]
+                for words, (_, classes, chances) in windows
+            ]
+        )
 
     def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
         right, wrong, missed = sums[2:].reshape(3, -1).astype(np.int64).tolist()

@@ -3,61 +3,96 @@
 import re
 from collections.abc import Mapping
 
-from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.columns import fold_text
+from fedtrain.recipes.data.exports import SKIPPED, pick_annotation
 from fedtrain.recipes.data.lists import parse_list
-from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.data.record_types import LeftOut, MultilineCell, UnusableRecord
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.token_classification.entities import Entity, TaggedText, order_entities
-from fedtrain.recipes.token_classification.offsets import Span, locate_spans
+from fedtrain.recipes.token_classification.offsets import UNITS, Span, locate_spans
 from fedtrain.recipes.token_classification.tags import Kinds
 
 # The keys of a span, which the readers have folded.
-START, END = ("start", "start offset", "begin"), ("end", "end offset")
+START, END = ("start", "start offset", "begin", "start idx"), ("end", "end offset", "end idx")
 LABEL = ("label", "labels", "type", "tag", "entity", "entity group")
 OFFSET = re.compile(r"\s*(-?[0-9]{1,18})(?:\.0+)?\s*")
 
-
-def flatten_task(record: dict[str, object], spans: str) -> dict[str, object]:
-    """Put the data of a Label Studio task beside its annotations, which get the name `spans`."""
-    # If `recipe.data.columns` has a name such as data.text, the keys of the data arrive that way.
-    dotted = {key: value for key, value in record.items() if key.startswith("data.")}
-    data = record.get("data") or {key[len("data.") :]: one for key, one in dotted.items()} | dotted
-    if data and isinstance(data, dict) and "annotations" in record:
-        # The imported data may have columns with these names, but the annotations are newer.
-        return {
-            **data,
-            normalize_name(spans): record["annotations"] or UnusableRecord("is not annotated yet"),
-        }
-    if "annotation id" in record:  # JSON-MIN leaves out the key of a text without entities.
-        return {"label" if spans == "spans" else normalize_name(spans): [], **record}
-    return record
+UNIT_COLUMN, UNIT = "offset unit", "UNIT"
+"""Where a file says how its offsets count, and where a flattened record's spans do."""
 
 
-def read_spans(raw: object, value: object, kinds: Kinds, names: tuple[str, str]) -> TaggedText:
-    """Return the text `raw` with the spans in `value`; `names` describe the two in errors."""
-    text = read_text(raw, names[0])
+def read_spans(
+    raw: object, value: object, kinds: Kinds, names: tuple[str, str], *, old: bool = False
+) -> TaggedText:
+    """Return the text `raw` with the spans in `value`. Raises UnusableRecord.
+
+    Args:
+        names: Describe the two in errors.
+        old: Whether to read as version 0.3.0 did.
+    """
+    unit = value.get(UNIT) if isinstance(value, dict) and not old else None
+    value = pick_annotation(value, names[1], old=old)
+    text, unit = read_text(raw, names[0]), _read_unit(unit)
+    written = raw if isinstance(raw, str) else text
+    if isinstance(written, MultilineCell) and not old:
+        written = written.written
     is_cell = isinstance(value, str)
-    if isinstance(value, UnusableRecord):
-        raise UnusableRecord(f"{names[1]} {value}")
     if isinstance(value, str):
         value = parse_list(value) if value.strip() else []
+    if isinstance(value, dict):
+        raise UnusableRecord(
+            f"{names[1]} is not a list of spans; convert CLUENER's format to [start, end, label], "
+            "and add 1 to each end"
+        )
     if not isinstance(value, list):
         raise UnusableRecord(f"{names[1]} is not a list of spans; write [] for a text without any")
 
     def read(items: list[object]) -> tuple[Entity, ...]:
+        items = [
+            _drop_new_keys(one) if old else _find_quote(one, written, names[1]) for one in items
+        ]
         labeled = [pair for item in items for pair in _read_span(item, kinds, names[1])]
-        spans = [span for span, _ in labeled]
-        ranges = locate_spans(raw if isinstance(raw, str) else text, spans, is_cell=is_cell)
+        ranges = locate_spans(written, [span for span, _ in labeled], is_cell=is_cell, unit=unit)
         return order_entities(
             Entity(*where, kind) for where, (_, kind) in zip(ranges, labeled, strict=True)
         )
 
     versions = set(map(read, _list_annotations(value)))
     if not versions:
-        raise UnusableRecord("the task was skipped in Label Studio")
+        raise LeftOut(SKIPPED)
     if len(versions) > 1:
         raise UnusableRecord("the task has annotations that disagree; keep one of them")
     return TaggedText(text, versions.pop())
+
+
+def _read_unit(value: object) -> str:
+    unit = fold_text(read_text(value, "column offset_unit", required=False))
+    if unit and unit not in UNITS:
+        raise UnusableRecord(f"column offset_unit is not one of {', '.join(UNITS)}")
+    return unit
+
+
+def _drop_new_keys(item: object) -> object:
+    return item | {"start idx": None, "end idx": None} if isinstance(item, dict) else item
+
+
+def _find_quote(item: object, text: str, what: str) -> object:
+    """Take a span's `entity` or `word` as its text, which shows whether its end is inclusive.
+
+    They may also be a label, an ID or a normalized form, so only words of the text count.
+    """
+    if not isinstance(item, dict) or item.get("text") is not None:
+        return item
+    start, end = (_read_offset(_pick(item, keys), f"a span in {what}") for keys in (START, END))
+    for quote in (item.get("entity"), item.get("word")):
+        if isinstance(quote, str) and quote.strip() and quote != _pick(item, LABEL):
+            if text[start:end].casefold() == quote.casefold():
+                return item | {"text": text[start:end]}
+            if quote in text:
+                return item | {"text": quote, "end": str(end + (end - start + 1 == len(quote)))}
+    if item.get("end idx") is not None:
+        raise UnusableRecord("a span's end_idx may be inclusive; give the span its text")
+    return item
 
 
 def _list_annotations(items: list[object]) -> list[list[object]]:

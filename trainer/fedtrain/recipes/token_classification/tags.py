@@ -6,7 +6,7 @@ unless its kind differs, its prefix begins an entity, or the prefix before it ha
 
 import functools
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from fedtrain.errors import ContractError
@@ -14,9 +14,12 @@ from fedtrain.recipes.data.labels import Labels, UnknownLabel
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.token_classification.entities import OUTSIDE, Entity, TaggedText
+from fedtrain.recipes.token_classification.offsets import UNSPACED
 from fedtrain.recipes.token_classification.windows import WordClass
 
 PREFIXED = re.compile(r"([BIESLUM])(?:[-_](.+))?", re.IGNORECASE)
+HANGUL = re.compile("[\u3130-\u318f\uac00-\ud7af]")
+WIDE_PUNCTUATION = re.compile("[\uff01-\uff65]")
 BEGINNING, ENDING = ("B", "S", "U"), ("E", "L", "S", "U")
 
 
@@ -39,13 +42,18 @@ def name_classes(labels: Sequence[str]) -> dict[str, WordClass]:
 
 
 class Kinds:
-    """Finds the kind of entity that a site's tag or label stands for."""
+    """Finds the kind of entity that a site's tag or label stands for; see also `Labels`."""
 
-    def __init__(self, labels: Sequence[str], label_map: Mapping[str, str]) -> None:
+    def __init__(
+        self, labels: Sequence[str], label_map: Mapping[str, str], *, folds_width: bool = True
+    ) -> None:
         tags = {name: Tag(name[0], one.kind) for name, one in name_classes(labels).items()}
         tags |= {label: Tag("I", kind) for kind, label in enumerate(labels)}
-        self._tags, self._names = list(tags.values()), Labels(list(tags), label_map)
-        self._has_one_kind = len(labels) == 1
+        self._tags, self._names = (
+            list(tags.values()),
+            Labels(list(tags), label_map, folds_width=folds_width),
+        )
+        self.labels, self._has_one_kind = labels, len(labels) == 1
         self._find_tag = functools.lru_cache(1024)(self._look_up)
 
     def describe(self) -> object:
@@ -53,6 +61,9 @@ class Kinds:
 
     def is_tag(self, word: str) -> bool:
         return self._find_tag(word) is not None
+
+    def find_kind(self, word: str) -> int | None:
+        return tag.kind if (tag := self._find_tag(word)) else None
 
     def read_tag(self, word: str, what: str) -> Tag:
         """Raises UnusableRecord if `word` is not a tag of one of the labels."""
@@ -79,14 +90,25 @@ class Kinds:
 
 
 def join_tokens(
-    tokens: Sequence[object], tags: Sequence[object], kinds: Kinds, names: tuple[str, str]
+    tokens: Sequence[object],
+    tags: Sequence[object],
+    kinds: Kinds,
+    names: tuple[str, str],
+    *,
+    old: bool = False,
 ) -> TaggedText:
-    """Return the tokens with a space between them; `names` describe the two lists in errors."""
+    """Return the text that the tokens make. Raises UnusableRecord.
+
+    Args:
+        names: Describe the two lists in errors.
+        old: Whether to put a space after every token, as version 0.3.0 did.
+    """
     if len(tokens) != len(tags):
         raise UnusableRecord(f"{names[0]} and {names[1]} differ in length")
     words: list[str] = []
     entities: list[Entity] = []
-    start, previous, is_open = 0, Tag(OUTSIDE, None), False
+    end, previous, is_open, follows_space = 0, Tag(OUTSIDE, None), False, False
+    are_joined = _choose_joining([one.strip() for one in tokens if isinstance(one, str)])
     for token, written in zip(tokens, tags, strict=True):
         if token is None:
             raise UnusableRecord(f"{names[0]} has a null; was a word such as NA read as missing?")
@@ -96,13 +118,31 @@ def join_tokens(
             is_open = False
         previous = tag
         if not word:  # spaCy makes tokens of line breaks and double spaces
+            follows_space = True
             continue
+        has_gap = bool(words) and (old or follows_space or not are_joined(words[-1], word))
+        start, follows_space = end + has_gap, False
         end = start + len(word)
         if tag.kind is not None:
             entities.append(Entity(entities.pop().start if is_open else start, end, tag.kind))
             is_open = True
-        words.append(word)
-        start = end + 1
+        words += [" ", word] if has_gap else [word]
     if not words:
         raise UnusableRecord(f"{names[0]} is empty")
-    return TaggedText(" ".join(words), tuple(entities))
+    return TaggedText("".join(words), tuple(entities))
+
+
+def _choose_joining(words: Sequence[str]) -> Callable[[str, str], bool]:
+    """Tell from one sentence whether two of its tokens are written without a space between them."""
+    unspaced = sum(map(_is_unspaced, words))
+    # Korean has spaces, which are tokens too in a file that has one character in each line.
+    is_korean = "" in words and any(map(HANGUL.match, words))
+    if (unspaced or is_korean) and all(len(word) <= 1 for word in words):
+        return lambda _first, _second: True
+    # An English sentence may quote a Chinese word, and a Chinese one an English word.
+    needed = any if 2 * unspaced >= len(words) else all
+    return lambda first, second: needed(map(_is_unspaced, (first[-1], second[0])))
+
+
+def _is_unspaced(word: str) -> bool:
+    return bool(WIDE_PUNCTUATION.search(word) or UNSPACED.search(HANGUL.sub("", word)))

@@ -1,0 +1,187 @@
+"""Finds out what an annotator meant, in the exports of Label Studio, Prodigy and Argilla.
+
+These tools spread it over several columns, such as `label` and `answer`. `Exports.flatten` puts the
+result into the column that the recipe reads. It judges each record by that record alone and never
+raises, because with a privacy budget no record may affect another one, or fail the task.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from copy import copy
+from typing import TypeVar
+
+from fedtrain.recipes.data.columns import TableRow, normalize_name
+from fedtrain.recipes.data.json_files import parse_json
+from fedtrain.recipes.data.lists import parse_list
+from fedtrain.recipes.data.options import DataOptions
+from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord, try_record
+
+Members = dict[str, object]
+T = TypeVar("T")
+
+NOW, BEFORE = "NOW", "BEFORE"
+"""The keys of a value that a started training reads differently. A file's keys are lowercase."""
+
+NOT_ANNOTATED = "the record is not annotated yet"
+SKIPPED = "the task was skipped in Label Studio"
+_STUDIO_COLUMNS = (
+    *("id", "annotator", "annotation id", "created at", "updated at", "lead time", "agreement"),
+    *("was cancelled", "skipped", "history"),
+)
+_PRODIGY_ANSWERS = ("accept", "reject", "ignore")
+
+
+class Exports(ABC):
+    """Reads the annotations of one recipe. The `read_` methods remove the columns that they use.
+
+    Args:
+        role: The role of the annotations in `recipe.data.columns`.
+        defaults: The names that their column may have unless it is named there.
+    """
+
+    def __init__(self, options: DataOptions, role: str, defaults: Sequence[str]) -> None:
+        self.role, self.is_named = role, role in options.columns
+        self.names = [normalize_name(options.columns[role])] if self.is_named else list(defaults)
+        others = {"text": "text", "patient": "patient", **options.columns}
+        others.pop(role, None)
+        self._taken = set(map(normalize_name, [*others.values(), *options.context]))
+        self._keeps_old_reading = options.keeps_old_reading
+
+    @abstractmethod
+    def read_task(self, record: Members) -> object:
+        """Label Studio's JSON, whose data has been put beside its `annotations`."""
+
+    @abstractmethod
+    def read_controls(self, record: Members) -> object:
+        """Label Studio's JSON-MIN or CSV, in which each control is a column."""
+
+    @abstractmethod
+    def read_accepted(self, record: Members) -> object:
+        """A record that was accepted in Prodigy."""
+
+    def flatten_as_before(self, record: Members) -> Members:
+        """The columns of a record in version 0.3.0."""
+        return record
+
+    def flatten(self, record: Members) -> Members:
+        """See `Encoder.flatten`; `pick_annotation` reads the result."""
+        task = unpack_task(record)
+        read = self._recognize(record) if task is None else self.read_task
+        if read is None:
+            return record
+        flat = copy(record) if task is None else task | {"annotations": record["annotations"]}
+        value = try_record(read, flat)
+        if not self._keeps_old_reading:
+            return flat | {self.names[0]: value}
+        before = self.flatten_as_before(record)
+        return before | {name: {NOW: value, BEFORE: before[name]} for name in self.find_own(before)}
+
+    def find_own(self, record: Members) -> list[str]:
+        """Those of `names` that a record has."""
+        return [name for name in self.names if name in record and name not in self._taken]
+
+    def list_others(self, record: Members) -> list[str]:
+        """The columns that may have annotations, because they have no other purpose."""
+        return [name for name in record if name not in self._taken and name not in _STUDIO_COLUMNS]
+
+    def ask_for_name(self, cause: str) -> UnusableRecord:
+        return UnusableRecord(f"{cause}; name the right one in recipe.data.columns.{self.role}")
+
+    def _recognize(self, record: Members) -> Callable[[Members], object] | None:
+        if "annotation id" in record:
+            return self._read_studio_row
+        has_hash = "input hash" in record or "task hash" in record
+        if "answer" in record and (has_hash or record["answer"] in _PRODIGY_ANSWERS):
+            return None if "answer" in self._taken else self._read_prodigy
+        if self.names[0].endswith(".responses") and f"{self.names[0]}.status" in record:
+            return self._read_argilla
+        return None
+
+    def _read_studio_row(self, record: Members) -> object:
+        if record["annotation id"] in (None, ""):
+            raise LeftOut(NOT_ANNOTATED)
+        if is_cancelled(record):
+            raise LeftOut(SKIPPED)
+        return self.read_controls(record)
+
+    def _read_prodigy(self, record: Members) -> object:
+        answer = record.pop("answer")
+        if answer == "ignore":
+            raise LeftOut("the record was ignored in Prodigy")
+        if answer in (None, ""):
+            raise LeftOut(NOT_ANNOTATED)
+        if self.names == ["answer"]:  # a question of yes or no
+            return answer
+        if answer == "reject":
+            raise LeftOut("the record was rejected in Prodigy")
+        if answer != "accept":
+            raise UnusableRecord("has an answer other than accept, reject and ignore")
+        return self.read_accepted(record)
+
+    def _read_argilla(self, record: Members) -> object:
+        name = self.names[0]
+        responses, states = (parse_cell(record.pop(n, None)) for n in (name, f"{name}.status"))
+        if not states:
+            raise LeftOut(NOT_ANNOTATED)
+        if not (isinstance(responses, list) and isinstance(states, list)):
+            raise UnusableRecord("is not a list of responses, each with its status")
+        kept = [one for one, state in zip(responses, states, strict=True) if state == "submitted"]
+        if not kept:
+            raise LeftOut("the record was discarded in Argilla, or has only drafts")
+        return agree([sorted(one, key=str) if isinstance(one, list) else one for one in kept])
+
+
+def unpack_task(record: Members) -> Members | None:
+    """The data of a task in Label Studio's JSON, or None for any other record."""
+    if "annotations" not in record or isinstance(record, TableRow):
+        return None
+    # If `recipe.data.columns` has a name such as data.text, the keys of the data arrive that way.
+    dotted = {key: value for key, value in record.items() if key.startswith("data.")}
+    data = record.get("data") or {key[len("data.") :]: one for key, one in dotted.items()} | dotted
+    return data if data and isinstance(data, dict) else None
+
+
+def is_cancelled(annotation: Members) -> bool:
+    return any(
+        annotation.get(key) in (True, "true", "True") for key in ("was cancelled", "skipped")
+    )
+
+
+def agree(versions: Sequence[T]) -> T:
+    """What all annotators say. Raises UnusableRecord."""
+    if any(version != versions[0] for version in versions):
+        raise UnusableRecord("has annotations that disagree; keep one of them")
+    return versions[0]
+
+
+def parse_cell(value: object) -> object:
+    """The list or object that a table has as text, or else the value itself."""
+    if not isinstance(value, str):
+        return value
+    found = parse_json(value) if value.lstrip().startswith("{") else parse_list(value)
+    return found if isinstance(found, list | dict) else value
+
+
+def pick_annotation(value: object, what: str, *, old: bool = False) -> object:
+    """The annotation in a column of a flattened record. Raises UnusableRecord, such as LeftOut.
+
+    Args:
+        what: Names the column in errors.
+        old: Whether to take what version 0.3.0 did.
+    """
+    if isinstance(value, dict) and NOW in value:
+        value = value[BEFORE if old and BEFORE in value else NOW]
+    if isinstance(value, LeftOut):
+        raise LeftOut(str(value))
+    if isinstance(value, UnusableRecord):
+        raise UnusableRecord(f"{what} {value}")
+    return value
+
+
+def warn_of_old_reading(before: object, now: object, difference: str) -> tuple[str, ...]:
+    """For `Encoded.remarks`: how a new training would read a record, if that is not `before`."""
+    if now == before:
+        return ()
+    if isinstance(now, UnusableRecord):
+        difference = f"skip it, since {now}"
+    return (f"warning: is misread as it was before 0.4.0; a new training would {difference}",)
