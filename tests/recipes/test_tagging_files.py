@@ -323,6 +323,7 @@ def letters(key, ids=(7, 8, 7), style="below"):
 
 
 def list_warnings(log):
+    log = [line for line in log if "has an entity" not in line]  # These files have only O.
     found = describe_records(log, None, private=True, shares_noise=True)
     return [line for line in found if line.startswith("Warning")]
 
