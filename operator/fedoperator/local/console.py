@@ -430,7 +430,8 @@ def format_figures(
         lines += align_columns(("metric", "participant", *columns, "epsilon"), rows)
         lines.append(source)
     for sentence in _explain_noise(columns):
-        lines.append(f"Epsilon applies only to the shared model (TOGETHER). {sentence}")
+        epsilon = guarantee.judge_training(training).annotate("Epsilon")
+        lines.append(f"{epsilon} applies only to the shared model (TOGETHER). {sentence}")
     for name, own in found.items():
         if own.model is not None:
             lines.append(f"adapted model of {name}: {locate_model(name, own.model)}")

@@ -7,6 +7,7 @@ import importlib.util
 import json
 import os
 import shutil
+import signal
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -27,6 +28,7 @@ def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
     """Write the project that the flags describe, or nothing. Raises UsageError."""
     request, out = _build_request(options, columns), options.out
     _refuse_existing(out, [MANIFEST, *([splitting.KEYS_FOLDER] if request.is_rehearsal else [])])
+    earlier = signal.signal(signal.SIGTERM, signal.default_int_handler)  # cleans up like Ctrl-C
     try:
         with contextlib.ExitStack() as undo:
             _make_folder(out, undo)
@@ -39,6 +41,8 @@ def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
             undo.pop_all()
     except OSError as error:
         raise UsageError(f"{error.filename or out}: {error.strerror}") from error
+    finally:
+        signal.signal(signal.SIGTERM, earlier)
     for line in summary.describe(result, choices, out / MANIFEST):
         print(escape.line(line))
     return 0
