@@ -219,10 +219,11 @@ def test_rows_stay_in_order_beyond_one_chunk(model, predict, tmp_path, monkeypat
         assert (one[1], float(one[2])) == (other[1], pytest.approx(float(other[2]), abs=2e-4))
 
 
-def test_gb18030_is_named_and_then_read(model, predict, tmp_path):
+def test_gb18030_is_recognized_and_named(model, predict, tmp_path):
     (file := tmp_path / "a.csv").write_text("编号,主诉\n一,胸闷气短 w10\n", encoding="gb18030")
-    assert "--encoding gb18030" in predict(model, file, "--text=主诉", code=1).err
-    printed = predict(model, file, "--text=主诉", "--encoding=gb18030")
+    printed = predict(model, file, "--text=主诉")
+    assert "looks like gb18030" in printed.err
+    assert printed.out == predict(model, file, "--text=主诉", "--encoding=gb18030").out
     assert read_table(printed.out)[1][:2] == ["一", "胸闷气短 w10"]
 
 

@@ -1,6 +1,7 @@
 """Opens text files in the encodings that Windows and spreadsheets write."""
 
 import codecs
+import functools
 import re
 from pathlib import Path
 from typing import Any, TextIO
@@ -100,6 +101,16 @@ def guess_encoding(path: Path) -> str | None:
     if len(UNDECODED.findall("".join(characters))) * 3 <= len(characters):
         return None
     return name_code_page(words)
+
+
+@functools.lru_cache(maxsize=64)
+def recognize_encoding(path: Path) -> str | None:
+    """`guess_encoding` for a file of any format, which its owner has given to a command."""
+    return None if path.suffix.lower() in (".xlsx", ".parquet") else guess_encoding(path)
+
+
+def describe_recognized(path: Path, encoding: str) -> str:
+    return f"{path.name} looks like {encoding}. If it is not, set --encoding."
 
 
 def _sample_words(path: Path) -> set[bytes]:

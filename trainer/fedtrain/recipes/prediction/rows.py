@@ -4,9 +4,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fedtrain.errors import DataError
+from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions, Encoder
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.decoding import choose_encoding
+from fedtrain.recipes.data.decoding import choose_encoding, describe_recognized, recognize_encoding
 from fedtrain.recipes.data.files import EXTENSIONS, read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, unreadable_error
 
@@ -38,7 +39,9 @@ def inherit_encoding(path: Path, trained: str | None) -> str | None:
     try:
         choose_encoding(path, Location(path.name), [], private=False, stated=trained)
     except DataError:
-        return None
+        if found := recognize_encoding(path):
+            log(describe_recognized(path, found))
+        return found
     return trained
 
 

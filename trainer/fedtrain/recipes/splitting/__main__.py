@@ -11,10 +11,10 @@ from pathlib import Path
 from fedtrain.contract import splitting
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
+from fedtrain.recipes.data.decoding import describe_recognized, recognize_encoding
 from fedtrain.recipes.splitting import discovery
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.folders import Splitter
-from fedtrain.recipes.splitting.readers import recognize_encoding
 from fedtrain.recipes.token_classification import conll
 
 
@@ -34,7 +34,7 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
     )
     for name in () if request.encoding else (request.file, *request.test_files):
         if found := recognize_encoding(Path(name)):
-            notes.append(f"{name} looks like {found}. If it is not, set --encoding.")
+            notes.append(describe_recognized(Path(name), found))
     reader = discovery.find_labels(discovery.choose_reader(request, options), request)
     result = Splitter(request, reader, folder / splitting.DATA_FOLDER).split(notes)
     if not request.is_rehearsal:

@@ -1,6 +1,5 @@
 """Reads a file with a recipe's own readers, and gives each record a plain form in JSON."""
 
-import functools
 import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,7 +10,7 @@ from typing import Any
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.decoding import guess_encoding
+from fedtrain.recipes.data.decoding import recognize_encoding
 from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
 from fedtrain.recipes.sft.encoder import ExampleEncoder
@@ -29,12 +28,6 @@ class Content:
     values: dict[str, Any]
     labels: Sequence[str] = ()
     answer: str = ""
-
-
-@functools.lru_cache(maxsize=64)
-def recognize_encoding(path: Path) -> str | None:
-    """The encoding of a text file, if the recipes would not read it without being told."""
-    return None if path.suffix.lower() in (".xlsx", ".parquet") else guess_encoding(path)
 
 
 class _NamingColumns(Columns):
