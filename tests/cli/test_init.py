@@ -208,6 +208,15 @@ def test_prompts_and_json_answers_make_a_short_generating_training(init):
     assert {one["a"] for *_, one in read_records()} == {f'{{"n":{n}}}' for n in range(9)}
 
 
+def test_conversations_need_no_flag_and_keep_their_turns(init):
+    roles = ["system", "user", "assistant", "user", "assistant"]
+    chats = ([{"role": role, "content": f"{role} {n}"} for role in roles] for n in range(9))
+    Path("chats.jsonl").write_text("".join(json.dumps({"messages": c}) + "\n" for c in chats))
+    init("chats.jsonl")
+    turns = [[t["role"] for t in one["prompt"] + one["completion"]] for *_, one in read_records()]
+    assert turns == [roles] * 9
+
+
 @pytest.mark.parametrize(
     ("flags", "cause"),
     [

@@ -52,7 +52,8 @@ def main(folder: Path) -> int:
     try:
         answer = dataclasses.asdict(split(request, folder))
     except (SplitError, FedtrainError) as error:
-        answer = {"error": str(error)}
+        message = str(error).replace(" (at a site, --encoding)", "")
+        answer = {"error": message.replace("recipe.data.encoding", "--encoding")}
     except OSError as error:
         answer = {"error": f"{error.filename or request.file}: {error.strerror}"}
     except KeyboardInterrupt:

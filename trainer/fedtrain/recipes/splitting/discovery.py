@@ -56,14 +56,18 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
     last = [] if path.suffix.lower() in conll.SHARED_EXTENSIONS else [tagging]
     for reader in (ClassificationReader(options), GenerationReader(options), *last):
         try:
-            next(reader.list_records(path, []), None)
+            # A JSON record without the columns is only unusable, unless all are like it.
+            records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
+            if not records or any(
+                not isinstance(record.values, UnusableRecord) for record in records
+            ):
+                return reader
         except DataError as error:
             if error.reason != "ColumnMissing":
                 raise
-            missing.append(error)
-        else:
-            return reader
-    raise SplitError(f"{missing[0]}; {_FLAGS}")
+            missing.append(str(error))
+    cause = missing[0] if missing else f"{path.name} begins with no usable record"
+    raise SplitError(f"{cause}; {_FLAGS}")
 
 
 def _has_entities(reader: Reader, path: Path) -> bool:

@@ -239,6 +239,8 @@ class Splitter:
         return False
 
     def _explain_too_few(self, count: int) -> str:
+        if not any(folder.share.train for folder in self._folders):
+            return f"{self._request.file} has no usable record"
         needed = "shared noise needs 3" if self._request.is_rehearsal else "a training needs 2"
         remedy = "check --split-by" if self._request.split_by else "add records"
         return (

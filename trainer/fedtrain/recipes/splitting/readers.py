@@ -33,7 +33,7 @@ class Content:
 class _NamingColumns(Columns):
     """Remembers the likeliest header, so that an error can say which columns a file has."""
 
-    _header: tuple[tuple[int, bool], Sequence[str]] = ((0, False), ())
+    _header: tuple[tuple[int, bool], Sequence[str]] = ((-1, False), ())
 
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         wanted = set(map(normalize_name, self._mapping.values()))
