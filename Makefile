@@ -32,8 +32,9 @@ run: .venv/ready ## Train a first model on this machine: three hospitals learn h
 	@echo "docs:   docs/tutorial/laptop.md explains the example"
 
 FINETUNE = examples/02-lora-llm
-CLAIMS = $(foreach name,north south west,--claim $(name)=runs/data/$(name))
+CLAIMS = $(foreach name,north south west,--claim $(name)=runs/diagnoses/data/$(name))
 TRAIN = .venv/bin/fedtrain run $(FINETUNE)/federation.yaml --out runs/specialties --jobs 3 $(CLAIMS)
+QUESTIONS = runs/diagnoses/data/north/test.jsonl
 # Prints a line every 10 seconds while a command runs that has no progress of its own.
 WHILE = $(PYTHON) examples/waiting.py
 # Hugging Face's libraries draw bars even for a cached model.
@@ -43,14 +44,20 @@ finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospi
 	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
 		{ rm -r .venv && make --no-print-directory .venv/finetune; }
 	@echo "== three hospitals teach a language model the specialty of a diagnosis: $(FINETUNE)"
-	@$(WHILE) "writing the tables" .venv/bin/python $(FINETUNE)/prepare.py runs/data
+	@rm -rf runs/diagnoses
+	@$(WHILE) "writing the tables" .venv/bin/python $(FINETUNE)/prepare.py runs/diagnoses
+	@# The example has a manifest of its own, with a system prompt, so it uses only init's folders.
+	@$(WHILE) "splitting the tables" .venv/bin/fedtrain init runs/diagnoses/train.csv \
+		--test runs/diagnoses/test.csv --prompt diagnosis --completion specialty --split-by hospital \
+		--out runs/diagnoses > runs/diagnoses/init.log
 	$(TRAIN)
 	@rm -rf runs/specialties-model
 	@echo "== exporting the model: fedtrain export runs/specialties runs/specialties-model --merge"
 	@$(NO_BARS) $(WHILE) exporting .venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
-	@echo "== asking the exported model: $(FINETUNE)/ask.py"
-	@$(NO_BARS) $(WHILE) asking .venv/bin/python $(FINETUNE)/ask.py \
-		runs/specialties-model runs/data/north/test.csv
+	@echo "== asking the exported model: fedtrain predict runs/specialties-model $(QUESTIONS)"
+	@$(WHILE) asking .venv/bin/fedtrain predict runs/specialties-model $(QUESTIONS) \
+		--max-new-tokens 6 > runs/diagnoses/answers.jsonl
+	@head -n 6 runs/diagnoses/answers.jsonl
 	@echo "== was it worth it?"
 	@# The training has finished, so the same command only prints its result again.
 	@$(TRAIN) --quiet
@@ -62,8 +69,16 @@ private: .venv/private ## Train a private model and compare it with each hospita
 		{ rm -r .venv && make --no-print-directory .venv/private; }
 	@echo "== five hospitals share the noise that protects their patients: examples/09-shared-noise"
 	@# These hospitals are made up, so each run may begin with new keys and new ledgers.
-	@rm -rf runs/triage && mkdir -p runs
-	PATH="$(CURDIR)/.venv/bin:$$PATH" examples/09-shared-noise/run.sh runs/triage
+	@rm -rf runs/triage
+	@$(WHILE) "writing the tables" .venv/bin/python examples/09-shared-noise/prepare.py runs/triage
+	@echo "== splitting one table by hospital, and making throwaway keys: fedtrain init"
+	@$(WHILE) splitting .venv/bin/fedtrain init runs/triage/train.csv --test runs/triage/test.csv \
+		--text diagnosis --label specialty --split-by hospital --epsilon 3 --one-record-each \
+		--name triage --out runs/triage
+	@echo "== the hospitals train together, and then alone"
+	.venv/bin/fedtrain run runs/triage/federation.yaml --out runs/triage/out --jobs 5
+	@echo "== classifying new diagnoses: fedtrain predict runs/triage/out runs/triage/new.csv"
+	@$(WHILE) classifying .venv/bin/fedtrain predict runs/triage/out runs/triage/new.csv
 	@echo "docs:   docs/tutorial/sites.md trains the same model at separate sites"
 
 .venv/private: .venv/finetune

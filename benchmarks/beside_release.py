@@ -34,6 +34,8 @@ def copy_versions(work: Path) -> dict[str, Path]:
     ignore = shutil.ignore_patterns("*.so", "__pycache__")
     for part in parts:
         shutil.copytree(ROOT / part, new / part, ignore=ignore)
+    for name in ("prepare.py", "ask.py"):  # Both versions do the release's work.
+        shutil.copy(old / EXAMPLE / name, new / EXAMPLE)
     subprocess.run([sys.executable, "-m", "compileall", "-q", old, new], check=True, timeout=300)
     return {RELEASE: old, TODAY: new}
 
@@ -103,7 +105,7 @@ def run_task(code: Path, work: Path, number: int) -> float:
 def measure_task(work: Path) -> list[str]:
     versions, turns = copy_versions(work), 3
     hub_download.link_files(*hub_download.fetch(ENCODER, None, None, early=False), work / "base")
-    run_python(versions[TODAY], [f"{EXAMPLE}/prepare.py", str(work / "data")])
+    run_python(versions[RELEASE], [f"{EXAMPLE}/prepare.py", str(work / "data")])
     seconds: dict[str, list[float]] = {name: [] for name in versions}
     for number in range(1 + turns):  # making the initial model warms the caches
         for name, code in versions.items():
@@ -149,8 +151,8 @@ def measure_example(work: Path, *, tiny: bool = False) -> list[str]:
     rows["total"] = [sum(column) for column in zip(*rows.values(), strict=True)]
     settings = "one record to train on and two to test" if tiny else "the release's settings"
     return [
-        f"The commands of `make finetune`, with {settings}. The target for the whole example is "
-        "a ratio of at most 0.6, within three right answers of the release.",
+        f"The commands of the release's `make finetune`, with {settings}. The target for the "
+        "whole example is a ratio of at most 0.6, within three right answers of the release.",
         _tabulate(rows),
         " ".join(answers),
     ]

@@ -12,13 +12,13 @@ INTERVAL = 10
 
 def run(what: str, command: Sequence[str], interval: float = INTERVAL) -> int:
     """Return the command's exit code, as a shell would."""
-    erase = "\r\033[K" if sys.stdout.isatty() else ""  # pip may have drawn a bar on this line
+    erase = "\r\033[K" if sys.stderr.isatty() else ""  # pip may have drawn a bar on this line
     with subprocess.Popen(command) as process:
         while True:
             try:
                 code = process.wait(interval)
             except subprocess.TimeoutExpired:
-                print(f"{erase}still {what}", flush=True)
+                print(f"{erase}still {what}", file=sys.stderr, flush=True)  # stdout may be data
             except KeyboardInterrupt:
                 continue  # the terminal has interrupted the command too, which is cleaning up
             else:

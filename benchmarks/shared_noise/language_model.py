@@ -7,11 +7,10 @@ If you interrupt it, run the same command again to resume.
 """
 
 import argparse
-import csv
 import datetime
-import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -91,8 +90,8 @@ def read_scores(out: Path) -> dict[str, float]:
 
 def compare(args: argparse.Namespace) -> list[str]:
     """There is no verdict for all together, which would count the same test records thrice."""
-    with (args.data / HOSPITALS[0] / "test.csv").open(newline="", encoding="utf-8") as file:
-        records = dict.fromkeys(("together", "alone"), len(list(csv.DictReader(file))))
+    with (args.data / HOSPITALS[0] / "test.jsonl").open("rb") as file:
+        records = dict.fromkeys(("together", "alone"), len(list(file)))
     together = read_scores(out := train_together(args))
     row = "| {} | {accuracy:.3f} | {loss:.3f} | {} |"
     rows = ["| | Accuracy | Loss | Verdict |", "|---|---|---|---|"]
@@ -124,9 +123,11 @@ def main() -> None:
     args = parser.parse_args()
     args.data = args.work / "data"
     if not args.data.exists():
-        partial = args.work / "data.partial"
-        subprocess.run([sys.executable, EXAMPLE / "prepare.py", partial], check=True, timeout=600)
-        os.rename(partial, args.data)
+        with tempfile.TemporaryDirectory() as tables:
+            init = ["-m", "fedoperator.cli", "init", f"{tables}/train.csv", "--split-by=hospital"]
+            init += [f"--test={tables}/test.csv", "--prompt=diagnosis", "--completion=specialty"]
+            for words in ([str(EXAMPLE / "prepare.py"), tables], [*init, f"--out={args.work}"]):
+                subprocess.run([sys.executable, *words], check=True, timeout=600)
     if args.time_one_round:
         print(describe_time(train_together(args), args.rounds))
         return

@@ -1,6 +1,6 @@
 """Write the records of three made-up hospitals: diagnoses, and the specialty that treats each.
 
-    python prepare.py data      # writes data/north/train.csv, data/north/test.csv, ...
+    python prepare.py data      # writes data/train.csv and data/test.csv, for `fedtrain init`
 
 The diagnoses are real. They come from ICD-10-CM, the public table of diseases of the US Centers for
 Disease Control and Prevention, which the package simple-icd-10-cm carries. The specialty is the
@@ -29,7 +29,7 @@ HOSPITALS = {"north": "IJ", "south": "GK", "west": "LN"}
 TESTS_PER_SPECIALTY = 20
 
 
-def split_codes() -> tuple[dict[str, list[str]], list[str]]:
+def choose_codes() -> tuple[dict[str, list[str]], list[str]]:
     """Return each hospital's codes for training, and the codes on which all of them test."""
     rng = random.Random(0)  # noqa: S311 (the same data on every machine)
     codes = [code for code in icd.get_all_codes(False) if code[0] in SPECIALTIES and len(code) == 4]
@@ -49,21 +49,19 @@ def split_codes() -> tuple[dict[str, list[str]], list[str]]:
     return training, [code for row in rows for code in row]
 
 
-def write_table(path: Path, codes: list[str]) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
+def write_table(path: Path, codes: dict[str, list[str]]) -> None:
     with path.open("w", encoding="utf-8", newline="") as file:
         table = csv.writer(file)
-        table.writerow(["diagnosis", "specialty"])
-        table.writerows([icd.get_description(code), SPECIALTIES[code[0]]] for code in codes)
+        table.writerow(["diagnosis", "specialty", "hospital"])
+        for hospital, own in codes.items():
+            table.writerows([icd.get_description(c), SPECIALTIES[c[0]], hospital] for c in own)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("folder", type=Path, help="gets one subfolder for each hospital")
+    parser.add_argument("folder", type=Path, help="gets the two tables")
     folder = parser.parse_args().folder
-    training, tests = split_codes()
-    for hospital, codes in training.items():
-        write_table(folder / hospital / "train.csv", codes)
-        write_table(folder / hospital / "test.csv", tests)
-        favorites = " and ".join(SPECIALTIES[letter] for letter in HOSPITALS[hospital])
-        print(f"{hospital}: {len(codes)} diagnoses, mostly {favorites}; {len(tests)} for testing")
+    folder.mkdir(parents=True, exist_ok=True)
+    training, tests = choose_codes()
+    write_table(folder / "train.csv", training)
+    write_table(folder / "test.csv", dict.fromkeys(HOSPITALS, tests))

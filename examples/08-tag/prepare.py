@@ -118,3 +118,5 @@ if __name__ == "__main__":
         for name, notes in {"train": training, "test": tests}.items():
             (folder / hospital / f"{name}.{extension}").write_text(format_notes(notes), "utf-8")
         print(f"{hospital}: {len(training)} notes in train.{extension}; {len(tests)} for testing")
+    new = "text\nAdmitted with acute pericarditis and started on colchicine.\n"
+    (folder / "new.csv").write_text(new, "utf-8")

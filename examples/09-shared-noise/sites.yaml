@@ -15,8 +15,8 @@ spec:
       ophthalmology, otology, cardiology, pulmonology, gastroenterology, dermatology, orthopedics,
       urology, obstetrics, neonatology, medical genetics, trauma surgery]
     data:
-      files: [train.csv]
-      testFiles: [test.csv]
+      files: [train.jsonl]
+      testFiles: [test.jsonl]
       columns: {text: diagnosis, label: specialty}
       oneRecordPerPatient: true             # we pretend that each diagnosis is another person's
   privacy:

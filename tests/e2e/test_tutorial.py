@@ -42,5 +42,5 @@ def test_the_tutorial_ends_with_scores_and_a_model_that_classifies(tmp_path):
     initial, alone, together = (sum(float(row[n]) for row in rows) for n in (1, 2, 3))
     assert initial < alone < together
     north = next(float(row[3]) for row in rows if row[0] == "north")
-    exported = re.search(r"accuracy ([\d.]+)", said["examples/09-shared-noise/classify.py"])
+    exported = re.search(r"accuracy ([\d.]+)", said["predict"])
     assert float(exported[1]) == pytest.approx(north, abs=1e-4)

@@ -96,7 +96,7 @@ def test_the_makefile_reports_on_a_silent_command_and_keeps_its_exit_code(
     said = tmp_path / "said"
     script = f"import sys\nwhile 'still' not in open({str(said)!r}).read(): pass\nsys.exit(3)"
     with said.open("w") as file:
-        monkeypatch.setattr(sys, "stdout", file)
+        monkeypatch.setattr(sys, "stderr", file)
         assert run("installing", [sys.executable, "-c", script], 0.01) == 3
         monkeypatch.undo()
     assert said.read_text().startswith("still installing\n")

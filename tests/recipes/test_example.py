@@ -1,7 +1,7 @@
 """The showcase, examples/02-lora-llm, with its pretrained model."""
 
+import json
 import os
-import re
 import runpy
 import shutil
 import subprocess
@@ -25,7 +25,7 @@ def test_the_tutorial_shows_the_file_of_the_example():
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of simple-icd-10-cm
 def test_no_hospital_trains_on_a_category_that_is_tested():
     example = runpy.run_path(str(ROOT / EXAMPLE / "prepare.py"))
-    training, tests = example["split_codes"]()
+    training, tests = example["choose_codes"]()
     assert len(tests) == 120
     for hospital, codes in training.items():
         assert not {code[:3] for code in codes} & {code[:3] for code in tests}
@@ -43,8 +43,8 @@ def measure_loss(root, recipe):
 
     tokenizer = transformers.AutoTokenizer.from_pretrained(root / "runs/specialties-model")
     model = transformers.AutoModelForCausalLM.from_pretrained(root / "runs/specialties-model")
-    options = DataOptions(files=("test.csv",), columns=recipe["data"]["columns"])
-    folder, prompt = root / "runs/data/north", recipe["systemPrompt"]
+    options = DataOptions(files=("test.jsonl",), columns=recipe["data"]["columns"])
+    folder, prompt = root / "runs/diagnoses/data/north", recipe["systemPrompt"]
     records, _ = prepare(folder, options, tokenizer, root / "tokens", prompt)
     batch = pad_records(records[index] for index in range(len(records)))
     return model.requires_grad_(False)(**batch).loss.item()
@@ -63,6 +63,7 @@ def test_make_finetune_exports_a_model_with_the_reported_loss(tmp_path):
     (tmp_path / ".venv" / "ready").touch()
     (tmp_path / ".venv" / "finetune").touch()
     example = shutil.copytree(ROOT / EXAMPLE, tmp_path / EXAMPLE)
+    shutil.copy(ROOT / "examples/waiting.py", example.parent)
     prepare = (example / "prepare.py").read_text()
     (example / "prepare.py").write_text(prepare.replace("SPECIALTY = 20", "SPECIALTY = 1"))
     document = yaml.safe_load((example / "federation.yaml").read_text())
@@ -73,7 +74,7 @@ def test_make_finetune_exports_a_model_with_the_reported_loss(tmp_path):
     (example / "federation.yaml").write_text(yaml.safe_dump(document))
 
     ended = subprocess.run(
-        ["make", "finetune", "CLAIMS=--claim north=runs/data/north"],
+        ["make", "finetune", "CLAIMS=--claim north=runs/diagnoses/data/north"],
         cwd=tmp_path,
         env=os.environ | {"MAKEFLAGS": ""},
         capture_output=True,
@@ -87,5 +88,6 @@ def test_make_finetune_exports_a_model_with_the_reported_loss(tmp_path):
     assert mean["together"]["loss"] < mean["initial"]["loss"] / 2
     # On a processor with bfloat16, the recipe evaluates in it, and the export is float32.
     assert measure_loss(tmp_path, spec["recipe"]) == pytest.approx(mean["together"]["loss"], 0.03)
-    assert re.search(r"^\d of 6 answers are right", ended.stdout, re.M)
+    answers = (tmp_path / "runs/diagnoses/answers.jsonl").read_text().splitlines()
+    assert [bool(json.loads(line)["prediction"]) for line in answers] == [True] * 6
     assert status["base"]["commit"] in (tmp_path / "runs/specialties-model/README.md").read_text()

@@ -1,5 +1,6 @@
 """Runs TokenClassification with `fedtrain run`, and opens the export as its card says."""
 
+import csv
 import json
 import re
 import subprocess
@@ -123,6 +124,7 @@ def test_the_example_finds_diseases_and_drugs_that_no_hospital_has_seen(tmp_path
     python(tmp_path, EXAMPLE / "prepare.py", ".")
     metrics = run_and_export(tmp_path, EXAMPLE / "federation.yaml", ["north", "south", "west"])
     assert metrics["micro_f1"] > 0.9
-    text = "Admitted with acute pericarditis and started on colchicine."
-    found = python(tmp_path, EXAMPLE / "tag.py", "model", text)
-    assert found.splitlines() == ["disease: acute pericarditis", "drug: colchicine"]
+    printed = python(tmp_path, "-m", "fedoperator.cli", "predict", "model", "new.csv")
+    (row,) = csv.DictReader(printed.splitlines())
+    found = [(one["label"], one["text"]) for one in json.loads(row["prediction"])]
+    assert found == [("disease", "acute pericarditis"), ("drug", "colchicine")]

@@ -37,7 +37,7 @@ GPUS = {"resources": {"limits": {"nvidia.com/gpu": 4}}}
 
 
 def a_recipe(**trainer) -> dict:
-    document = yaml.safe_load((ROOT / "examples/09-shared-noise/federation.yaml").read_text())
+    document = yaml.safe_load((ROOT / "examples/02-lora-llm/shared.yaml").read_text())
     document["spec"].pop("trainer", None)
     document["spec"] |= {"trainer": trainer} if trainer else {}
     return document

@@ -110,7 +110,7 @@ def test_two_hospitals_check_consent_audit_and_keep_the_model(tmp_path: Path) ->
         (card,) = (folder / site / "results").glob("triage-????????/README.md")
         assert status["globalModel"]["digest"].partition("+")[0] in card.read_text()
     # The untrained model gets 0.57, and north alone 0.68; the noise moves this by about 0.015.
-    assert float(reader.find("classify.py").text.split()[-1]) > 0.65
+    assert float(re.search(r"accuracy ([\d.]+)", reader.find("fedtrain predict").text)[1]) > 0.65
 
     printed = generalize(reader.transcript)
     assert [line for line in read_output() if generalize(line) not in printed] == []
