@@ -15,7 +15,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.kube import errors
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
-from fedoperator.rounds.observed import Problem
+from fedoperator.rounds.observed import Problem, WorkloadState
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites.agent import actions, early_requests, live_progress, observe, retention
 from fedoperator.sites.agent.check.trial import Tools
@@ -78,7 +78,9 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
         if is_unsettled or agent.checks.owns(name) or (task is None and name in kept):
             continue
         decision, command = ConsentDecision(), ""
-        if task is not None and (offer := task.offer) is not None:
+        has_run = workload is not None and workload.state is WorkloadState.SUCCEEDED
+        is_history = has_run and name not in newest and task is not None and task.is_finished
+        if task is not None and (offer := task.offer) is not None and not is_history:
             decision = agent.consents.check(offer, datetime.now(UTC), is_newest=name in newest)
             command = agent.consents.answer_command(offer)
         state = observe.observe_task(agent, name, workload, decision)

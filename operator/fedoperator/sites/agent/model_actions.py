@@ -91,7 +91,8 @@ class ModelActions:
             # A set of updates has no digest: the key holder checks the signatures in the set.
             digest = None if is_set else offer.task.model.digest
             staged = storage.staging_folder(agent.folder, offer)
-            fetch_model(client, ("offers", offer.id, "model"), files, staged, digest)
+            route, is_frequent = ("offers", offer.id, "model"), offer.resident
+            fetch_model(client, route, files, staged, digest, is_frequent=is_frequent)
             storage.replace_model(agent.folder, offer, staged)
 
         def on_fetched(_: None) -> None:

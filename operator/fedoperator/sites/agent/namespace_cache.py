@@ -1,12 +1,14 @@
 """Caches the Jobs, FederatedConsents and FederatedAllowlist in the agent's namespace.
 
 The agent's main thread is synchronous, so requests run in another thread's event loop. A watch
-event only marks the cache as stale, and the agent then lists everything again.
+event only marks the cache as stale, and the agent then lists everything again, unless the event
+is that of a status which the agent itself has written.
 """
 
 import asyncio
 import threading
 import time
+from collections import deque
 from collections.abc import Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
@@ -41,6 +43,8 @@ class NamespaceCache:
         self._label = f"{SITE_LABEL}={site}"
         self._listed_at = -RESYNC_PERIOD
         self._has_changed = threading.Event()
+        self._own_versions: deque[str] = deque(maxlen=64)
+        self._event_versions: deque[str] = deque()
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True).start()
         self.cluster, self._informer = self.call(self._connect())
@@ -50,17 +54,24 @@ class NamespaceCache:
         config = await load_config()
         watches = (
             WatchSpec("batch", "v1", "jobs", self._on_event, self._label),
-            WatchSpec(GROUP, VERSION, consent_api.PLURAL, self._on_event),
+            WatchSpec(GROUP, VERSION, consent_api.PLURAL, self._on_consent_event),
             WatchSpec(GROUP, VERSION, allowlist_api.PLURAL, self._on_event),
         )
         informer = Informer(config, self._loop, self.name, watches)
         return AsyncKubeClient(ApiSession(config)), informer
 
     def call(self, request: Coroutine[Any, Any, T], *, is_write: bool = False) -> T:
-        """Run a request of `cluster` and wait for it. After a write, `refresh` lists again."""
-        if is_write:
-            self._has_changed.set()
-        return self.submit(request).result()
+        """Run a request of `cluster` and wait for it. After a write, `refresh` lists again, unless
+        the request returns a consent, which the caller must then put into `consents`."""
+        written: object = None
+        try:
+            written = result = self.submit(request).result()
+        finally:
+            if is_write and isinstance(written, dict) and written.get("kind") == consent_api.KIND:
+                self._own_versions.append(written["metadata"]["resourceVersion"])
+            elif is_write:
+                self._has_changed.set()
+        return result
 
     def submit(self, request: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine in the event loop of `cluster`, without waiting for it."""
@@ -74,6 +85,9 @@ class NamespaceCache:
     def refresh(self) -> None:
         """List all objects if one may have changed."""
         self._check_watch()
+        while self._event_versions:
+            if self._event_versions.popleft() not in self._own_versions:
+                self._has_changed.set()
         is_due = time.monotonic() - self._listed_at >= RESYNC_PERIOD
         if not self._has_changed.is_set() and not is_due:
             return
@@ -105,6 +119,13 @@ class NamespaceCache:
 
     async def _on_event(self, **_: Any) -> None:
         self._has_changed.set()
+
+    async def _on_consent_event(self, event: Object, **_: Any) -> None:
+        """Leave the decision to `refresh`, because an event may overtake its write's response."""
+        if event["type"] == "MODIFIED":
+            self._event_versions.append(event["object"]["metadata"]["resourceVersion"])
+        else:
+            self._has_changed.set()
 
 
 def _is_own(job: Object) -> bool:

@@ -119,10 +119,13 @@ def fetch_model(
     folder: Path,
     digest: str | None,
     retry: Retry = GatewayClient.retry,
+    *,
+    is_frequent: bool = False,
 ) -> None:
     """Download the model at /v1/ROUTE into `folder`, unless that exists, resuming if possible.
 
-    `files` gives each file's size, and `digest` is verified if given. Raises InvalidOffer for a bad
+    `files` gives each file's size, and `digest` is verified if given. With `is_frequent`, the
+    process that verifies it stays for the next model. Raises InvalidOffer for a bad
     file name, OSError if the disk is full, ModelDamaged, GatewayRejected and RequestCancelled.
     """
     invalid = [name for name in files if not is_model_file(name)]
@@ -139,7 +142,7 @@ def fetch_model(
     # The second part of the digest covers the state of the strategy, which few sites get.
     has_state = any(name.startswith(SERVER_FILE) for name in files)
     expected = digest if has_state else split_digest(digest)[0]
-    with programs.preload_module(client, "fedtrain.verify") as verify:
+    with programs.preload_module(client, "fedtrain.verify", keep=is_frequent) as verify:
         download.publish(client, folder, lambda: _verify_digest(verify, staging, expected))
 
 

@@ -41,8 +41,8 @@ _READ_AT_START = (
 _CONSENT_CHANGED = "the consent has changed or ended"
 
 _CHECK_INTERVAL = 1.0
-"""Seconds between checks of an idle script's consent. A short round wakes the loop far more often,
-and the loop checks each task anyway."""
+"""Seconds between checks of a script's consent. A short round wakes the loop far more often, and
+the loop checks each task that the gateway lists anyway."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,11 +196,15 @@ class ResidentRunner(Runner):
             self._host.start(offer, consent)
 
     def is_allowed(self, workload: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
-        busy = (script.task for script in self._scripts.values() if script.is_busy)
-        for task in (*self._queued.values(), *busy):
-            if task.offer.id == workload.name:
-                return not consents.check(task.offer, now, is_newest=False).violations
-        return self._host.is_allowed(workload, consents, now)
+        task = self._queued.get(workload.name)
+        for script in self._scripts.values():
+            if script.is_busy and script.task.offer.id == workload.name:
+                if time.monotonic() - script.checked_at < _CHECK_INTERVAL:
+                    return True
+                task, script.checked_at = script.task, time.monotonic()
+        if task is None:
+            return self._host.is_allowed(workload, consents, now)
+        return not consents.check(task.offer, now, is_newest=False).violations
 
     def stop(self, workload: WorkloadStatus) -> None:
         self._queued.pop(workload.name, None)
