@@ -208,6 +208,14 @@ def test_prompts_and_json_answers_make_a_short_generating_training(init):
     assert {one["a"] for *_, one in read_records()} == {f'{{"n":{n}}}' for n in range(9)}
 
 
+def test_a_private_generating_training_has_no_settings_for_local_steps(init):
+    flags = ("--prompt", "Message", "--completion", "Queue", "--epsilon", "8", "--one-record-each")
+    init(write_table(tickets()), *flags)
+    spec = read_spec()
+    del spec["evaluation"]["baselines"]  # which would allow them
+    assert TrainingSpec.model_validate(spec).shares_noise
+
+
 def test_conversations_need_no_flag_and_keep_their_turns(init):
     roles = ["system", "user", "assistant", "user", "assistant"]
     chats = ([{"role": role, "content": f"{role} {n}"} for role in roles] for n in range(9))

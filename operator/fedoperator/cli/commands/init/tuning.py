@@ -1,7 +1,17 @@
-"""Chooses how long and how fast the manifest of `fedtrain init` trains."""
+"""Chooses how long and how fast the manifest of `fedtrain init` trains.
 
+docs/benchmarks/fine-tuning.md and privacy.md have the measurements behind these values. The
+baseline Alone trains with the same recipe but without the strategy, so the recipe's settings must
+also suit a single participant.
+"""
+
+import math
+import statistics
 from collections.abc import Sequence
 from typing import Any
+
+_GENERATED_ANSWERS = 100
+"""About how many test records SFT answers in an evaluation, at all participants together."""
 
 
 def choose_tuning(
@@ -12,17 +22,67 @@ def choose_tuning(
     Args:
         recipe: The recipe's name.
         records: Each participant's number of training records.
-        labels: The number of labels, or 0 if the recipe has none.
+        labels: The number of labels, on which no setting depends so far.
         epsilon: The budget with shared noise, or None for a training without privacy.
     """
-    spec: dict[str, Any] = {"rounds": 4, "recipe": {}}
-    if recipe == "TextClassification":
-        spec = {"rounds": 10, "recipe": {"freezeBase": True}}
-    elif recipe == "SFT" and epsilon is None:
-        spec["recipe"] = {"steps": 10, "batchSize": 8, "learningRate": 0.001}
-        spec["adapters"] = {"aggregation": "Product", "rank": 8}
-    elif recipe == "SFT":
-        spec["adapters"] = {"rank": 8}
-    if epsilon is not None:
-        spec |= {"rounds": 60, "strategy": {"name": "FedAdam"}}
+    spec = _PLAIN[recipe](records) if epsilon is None else _tune_shared_noise(recipe)
+    if recipe == "SFT":
+        spec["recipe"]["maxTestRecords"] = max(10, _GENERATED_ANSWERS // len(records))
     return spec | {"evaluation": {"every": spec["rounds"]}}
+
+
+def _tune_head(records: Sequence[int]) -> dict[str, Any]:
+    """A small table needs as many steps as a large one, so a round counts steps, not epochs.
+
+    Adam scales up even the tiny gradients of labels that a participant lacks, which costs a small
+    table several points. FedProx's term outweighs those gradients.
+    """
+    rounds, batch, fewest_epochs = 30, 64, 5
+    steps = max(20, math.ceil(fewest_epochs * max(records) / (rounds * batch)))
+    recipe = {"freezeBase": True, "steps": steps, "batchSize": batch, "learningRate": 0.01}
+    return {
+        "rounds": rounds,
+        "recipe": recipe | {"schedule": "Linear"},
+        "strategy": {"name": "FedProx", "mu": 0.02},
+    }
+
+
+def _tune_tagging(records: Sequence[int]) -> dict[str, Any]:
+    """Three epochs on all weights, because a head alone finds few entities."""
+    recipe = _choose_length(records, batch=16, most_steps=20)
+    recipe |= {"learningRate": 0.0004, "schedule": "Linear", "warmup": 0.1}
+    return {"rounds": 12, "recipe": recipe}
+
+
+def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
+    """One epoch of LoRA."""
+    return {
+        "rounds": 4,
+        "recipe": _choose_length(records, batch=8, most_steps=10) | {"learningRate": 0.001},
+        "adapters": {"aggregation": "Product", "rank": 8},
+    }
+
+
+def _choose_length(records: Sequence[int], *, batch: int, most_steps: int) -> dict[str, Any]:
+    """A round of a quarter of an epoch, unless that is too short to learn or too long for a CPU."""
+    epochs, fewest_steps = 0.25, 4
+    steps = epochs * statistics.mean(records) / batch
+    bounded = min(max(steps, fewest_steps), most_steps)
+    return ({"epochs": epochs} if bounded == steps else {"steps": bounded}) | {"batchSize": batch}
+
+
+def _tune_shared_noise(recipe: str) -> dict[str, Any]:
+    """The default rates of shared noise were tuned for 60 rounds."""
+    spec: dict[str, Any] = {"rounds": 60, "strategy": {"name": "FedAdam"}}
+    if recipe == "TextClassification":
+        return spec | {"recipe": {"freezeBase": True}}
+    if recipe == "SFT":
+        spec["recipe"] = {"loraLayers": 10, "cachePrefix": True}
+    return spec | {"adapters": {"rank": 8}}
+
+
+_PLAIN = {
+    "TextClassification": _tune_head,
+    "TokenClassification": _tune_tagging,
+    "SFT": _tune_generation,
+}

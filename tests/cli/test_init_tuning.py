@@ -1,0 +1,29 @@
+"""The settings that `fedtrain init` chooses, whose effect a benchmark measures."""
+
+import pytest
+
+from fedoperator.cli.commands.init.tuning import choose_tuning
+
+
+def count_seen(recipe, records):
+    """How many records the largest participant trains on in all rounds, counting repeated ones."""
+    spec = choose_tuning(recipe, records, 2, None)
+    own = spec["recipe"]
+    assert ("steps" in own) != ("epochs" in own)
+    if "epochs" in own:
+        return spec["rounds"] * own["epochs"] * max(records)
+    assert type(own["steps"]) is int
+    return spec["rounds"] * own["steps"] * own["batchSize"]
+
+
+def test_a_head_takes_as_many_steps_on_a_small_table_and_reads_all_of_a_large_one():
+    small, usual, large = (count_seen("TextClassification", [n, 5]) for n in (20, 2000, 10**6))
+    assert small == usual
+    assert large >= 10**6
+
+
+@pytest.mark.parametrize(("recipe", "epochs"), [("TokenClassification", 3), ("SFT", 1)])
+def test_a_slow_recipe_repeats_a_small_table_and_stops_early_on_a_large_one(recipe, epochs):
+    assert count_seen(recipe, [10, 10]) > 10 * epochs
+    assert count_seen(recipe, [400, 200]) == 400 * epochs
+    assert count_seen(recipe, [10**4] * 2) == count_seen(recipe, [10**6] * 2) < 10**4
