@@ -46,10 +46,10 @@ def train(task: Task, fields: dict[str, Any], work: Path, name: str) -> Run:
     manifest, out, export = (work / f"{name}{end}" for end in (".yaml", "", "-model"))
     manifest.write_text(yaml.safe_dump(kind | {"metadata": {"name": name}, "spec": spec}))
     claims = [f"--claim={site}={work / 'data' / site}" for site in SITES]
-    before = _count_seconds()
-    _call("run", manifest, "--out", out, "--jobs", len(SITES), *claims)
-    seconds = _count_seconds() - before
-    _call("export", out, export)
+    before = count_seconds()
+    call_fedtrain("run", manifest, "--out", out, "--jobs", len(SITES), *claims)
+    seconds = count_seconds() - before
+    call_fedtrain("export", out, export)
     return Run(yaml.safe_load((out / "status.yaml").read_text())["metrics"], seconds, export)
 
 
@@ -69,11 +69,14 @@ def predict(export: Path, task: Task) -> list[Any]:
     return found
 
 
-def _call(*words: object) -> None:
+def call_fedtrain(*words: object, capture: bool = False) -> str:
+    """Run a command, and return its standard output if `capture`, or else let it print."""
     command = [sys.executable, "-m", "fedoperator.cli", *map(str, words)]
-    subprocess.run(command, check=True, timeout=7200)
+    output = subprocess.PIPE if capture else None
+    ended = subprocess.run(command, stdout=output, encoding="utf-8", check=True, timeout=7200)
+    return ended.stdout or ""
 
 
-def _count_seconds() -> float:
+def count_seconds() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
