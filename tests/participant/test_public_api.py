@@ -39,7 +39,7 @@ def test_a_round_has_exactly_the_documented_members() -> None:
     assert {name for name in members if not name.startswith("_")} == {
         *("number", "participant", "parameters", "seed", "deadline", "state", "unit", "final"),
         *("scratch", "submit", "train_privately", "private", "attach", "resume", "step", "alive"),
-        *("gradient_terms", "proximal_term", "personal_gradients"),
+        *("gradient_terms", "proximal_term", "personal_gradients", "report"),
     }
 
 

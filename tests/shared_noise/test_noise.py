@@ -161,7 +161,8 @@ def test_the_receipt_and_the_log_are_the_same_with_nobody_there_drawn_or_usable(
         run = script(records(count), form, build=wide, loss=loss)
         receipt = federation.take_part("north", run, attempt=attempt)
         random = {"digest": None, "seeds": None, "signature": None}
-        seen.append((replace(receipt, attempt=0, **random), capfd.readouterr()))
+        said = [text.replace(f"attempt {attempt} ===", "") for text in capfd.readouterr()]
+        seen.append((replace(receipt, attempt=0, **random), said))
         variance = federation.read_update("north", attempt=attempt)["weight"][1:].var()
         assert variance == pytest.approx(federation.share.deviation**2, rel=0.04), case
     assert all(one == seen[0] for one in seen)

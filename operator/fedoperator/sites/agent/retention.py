@@ -60,10 +60,9 @@ def sweep(folder: RunDir, runner: Runner, offers: Collection[Offer]) -> None:
 def select_last_failures(workloads: Mapping[str, WorkloadStatus]) -> set[str]:
     """The offer id of each participant's last failed task. It keeps its log until `sweep`, even if
     the coordinator withdraws the offer, as it does when a training with resident pods ends."""
-    last = {}
-    for name, workload in sorted(workloads.items(), key=lambda pair: pair[1].created_at):
-        if kept_failures.has_log(workload):
-            last[name.partition(".")[0], workload.key.resident] = name
+    failed = [name for name, workload in workloads.items() if kept_failures.has_log(workload)]
+    failed.sort(key=lambda name: workloads[name].created_at)
+    last = {(name.partition(".")[0], workloads[name].key.resident): name for name in failed}
     return set(last.values())
 
 
