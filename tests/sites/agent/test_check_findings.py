@@ -40,3 +40,11 @@ def test_it_says_if_a_released_recipe_has_not_counted_the_people() -> None:
         "People": "not counted, which needs readable data and a recipe from 0.3.0 on"
     }
     assert describe() == {}
+
+
+def test_a_warning_about_the_records_gets_a_row_that_does_not_quote_it() -> None:
+    warning = "warning: recipe.data.files: no record of erika.jsonl has an entity"
+    (row,) = findings.describe_records([warning], None, private=False)
+    assert row.startswith("Warning: ")
+    assert "erika" not in row
+    assert not findings.describe_records([f"  {warning}"], None, private=False), "a record's text"
