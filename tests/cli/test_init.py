@@ -16,10 +16,13 @@ from fedoperator.cards import model_card
 from fedoperator.cli import main, sdk
 from fedoperator.cli.commands.init import document
 from fedoperator.local import project_folders
+from fedoperator.rounds import workloads
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
+from fedtrain.errors import ContractError
 from fedtrain.identity.credentials import ParticipantIdentity
 from fedtrain.identity.keys import PublicKey, SecretKey
+from fedtrain.privacy import shares
 from fedtrain.recipes.splitting import __main__ as program
 from fedtrain.recipes.splitting.language import LanguageCount
 
@@ -261,6 +264,23 @@ def test_a_rehearsal_is_recognizable_and_claims_no_guarantee(init):
     assert identity.roster.is_rehearsal
     assert PublicKey("renamed", identity.key.public.data).is_rehearsal
     assert not SecretKey.generate("north").public.is_rehearsal
+
+    def plan_share(spec):
+        fields = {"role": contract.Role.TRAIN, "round": 1, "attempt": 1, "output": "", "uid": "u"}
+        task = contract.ParticipantTask(
+            **fields,
+            training="t",
+            participant=name,
+            roster=spec.roster,
+            sealing={},
+            budget={"epsilon": 3, "delta": 1e-5, "rounds": spec.rounds},
+            shared_noise=workloads.shared_noise_settings(spec),
+        )
+        return shares.plan_share(task, identity.roster)
+
+    assert plan_share(spec).deviation > 0
+    with pytest.raises(ContractError, match="throwaway keys"):
+        plan_share(spec.replace(privacy=spec.privacy.replace(rehearsal=None)))
 
     found = guarantee.judge_spec(spec, TrainingStatus())
     assert found.epsilon == float("inf")

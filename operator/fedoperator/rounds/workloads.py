@@ -359,13 +359,9 @@ def budget_settings(spec: TrainingSpec) -> contract.BudgetSettings | None:
 
 
 def shared_noise_settings(spec: TrainingSpec) -> contract.SharedNoiseSettings | None:
+    if spec.is_rehearsal:
+        return {"rate": spec.sample_rate, "rehearsal": True}
     return {"rate": spec.sample_rate} if spec.shares_noise else None
-
-
-def _mark_rehearsal(
-    spec: TrainingSpec, settings: contract.SharedNoiseSettings | None
-) -> contract.SharedNoiseSettings | None:
-    return {**settings, "rehearsal": True} if settings and spec.is_rehearsal else settings
 
 
 def _adapter_rank(spec: TrainingSpec, name: str) -> int | None:
@@ -419,7 +415,7 @@ def _aggregate_task(
         keep_updates=spec.keep.updates,
         adapters=adapters,
         budget=budget_settings(spec),
-        shared_noise=_mark_rehearsal(spec, shared_noise_settings(spec)),
+        shared_noise=shared_noise_settings(spec),
         roster=spec.roster,
         sealing=_sealing_settings(spec, rnd, role, status),
     )

@@ -82,7 +82,7 @@ def plan_share(task: ParticipantTask, roster: "Roster | None") -> Share:
     assert task.shared_noise is not None, "the caller shares the noise"
     if task.budget is None or task.sealing is None or task.roster is None:
         raise ContractError("BadTask", "shared noise needs a budget and sealed updates")
-    if not isinstance(task.shared_noise, dict) or set(task.shared_noise) != {"rate"}:
+    if not isinstance(task.shared_noise, dict) or {*task.shared_noise} - {"rehearsal"} != {"rate"}:
         raise ContractError("BadTask", "this version does not know the settings of shared noise")
     minimum, colluders = check_roster(task, roster)
     try:
@@ -103,6 +103,10 @@ def check_roster(task: ParticipantTask, roster: "Roster | None") -> tuple[int, i
         problem = f"shared noise needs two key holders, but the roster has {len(roster.holders)}"
     elif roster.colluders is None:
         problem = "the roster does not allow shared noise"
+    elif roster.is_rehearsal and not (task.shared_noise and task.shared_noise.get("rehearsal")):
+        message = "the roster has throwaway keys from a rehearsal, which protect nobody"
+        remedy = "have each participant run `fedtrain keys make`, or set privacy.rehearsal"
+        raise ContractError("RosterMismatch", f"{message}; {remedy}")
     else:
         return roster.minimum, roster.colluders
     remedy = "use one from `fedtrain keys roster --holders A,B --colluders 1`"
