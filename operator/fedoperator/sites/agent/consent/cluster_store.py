@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
@@ -25,6 +26,7 @@ from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent import earlier, shared_noise
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
+from fedoperator.sites.agent.ledger.recent import RecentAnswers
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.network.check import NetworkCheck
 from fedoperator.sites.consent_check import Consent, consent_name, find_violations, parse_consent
@@ -44,6 +46,9 @@ class ClusterConsentStore:
     network: NetworkCheck | None = None
     explain_wait: Callable[[str], str | None] = lambda _: None
     _written: dict[str, tuple[str | None, ConsentStatus]] = field(default_factory=dict)
+    _parsed: dict[str, tuple[Object, Consent | None]] = field(default_factory=dict)
+    _spending: RecentAnswers[dict[str, str]] = field(default_factory=RecentAnswers)
+    _obstacles: RecentAnswers[list[str]] = field(default_factory=RecentAnswers)
 
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
         name = consent_name(offer)
@@ -65,7 +70,8 @@ class ClusterConsentStore:
             unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
             new = consent.with_request(offer, now, [*violations, *unmet])
             if is_newest:  # otherwise the status is not written
-                new = new.with_status(ledgers=privacy_ledgers.describe(self.folder))
+                describe = partial(privacy_ledgers.describe, self.folder)
+                new = new.with_status(ledgers=self._spending.get(self.folder.root, (), describe))
             new = new.with_status(waiting=self.explain_wait(name), resident=self.chart.resident)
             context = self.coordinator.describe(offer, consent)
             new = with_context(new, context.replace(network=self.network and self.network.read()))
@@ -116,11 +122,15 @@ class ClusterConsentStore:
         self._write(document, consent.status_after_upload(size, now))
 
     def read_all(self) -> dict[str, Consent | None]:
+        for name in self._parsed.keys() - self.namespace.consents.keys():
+            del self._parsed[name]
         found: dict[str, Consent | None] = {}
         for name, document in sorted(self.namespace.consents.items()):
-            if not is_deleting(document):
+            if name not in self._parsed or self._parsed[name][0] is not document:
                 consent, errors = parse_consent(name, document)
-                found[name] = None if errors else consent
+                self._parsed[name] = document, None if errors else consent
+            if not is_deleting(document):
+                found[name] = self._parsed[name][1]
         return found
 
     def _find_unmet(self, offer: Offer, document: Object, spec: ConsentSpec) -> Iterator[str]:
@@ -130,7 +140,8 @@ class ClusterConsentStore:
         if not allowlist.is_listed(self.namespace.allowlist, document["metadata"], spec):
             yield "the site's allowlist does not match the consent; run `fedtrain allowlist`"
         consents = (parse_consent(*item)[0] for item in self.namespace.consents.items())
-        yield from privacy_ledgers.check_start(self.folder, offer, spec.give, consents)
+        check = partial(privacy_ledgers.check_start, self.folder, offer, spec.give, consents)
+        yield from self._obstacles.get(self.folder.root, (offer, spec), check)
 
     def _check_settings(self, offer: Offer, give: SiteSettings) -> Iterator[str]:
         """What the owner must still add to a consent that covers the request."""

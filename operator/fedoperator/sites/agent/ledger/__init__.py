@@ -4,6 +4,7 @@
 `copies` gives each task a copy of its ledger, and remembers that in a record of `task_records`.
 Afterwards `charges` decides what to take over, and `old_noise` whether old images may train.
 `resident_folders` moves that copy to where processes that stay between tasks expect it.
+`recent` spares the agent's loop from reading unchanged ledgers again and again.
 `turns` says which tasks run side by side, and `shared_updates` has the checks of shared noise.
 `old_failures` charges the attempts that an old image leaves uncharged.
 """
