@@ -295,3 +295,57 @@ def test_a_rehearsal_is_recognizable_and_claims_no_guarantee(init):
     subprocess.run(["git", "init", "-q"], check=True, timeout=60)
     untracked = subprocess.check_output(["git", "ls-files", "-o", "--exclude-standard"], timeout=60)
     assert untracked.split() == [b"federation.yaml", b"tickets.csv"]
+
+
+def write_lines(records):
+    Path("a.jsonl").write_text("".join(json.dumps(record) + "\n" for record in records))
+    return "a.jsonl"
+
+
+@pytest.mark.parametrize(
+    ("queues", "flags"),
+    [
+        (["C", "C#", "Java"], []),
+        (["C#", "C", "Java"], []),
+        (["C", "C#", "Java"], ["--multi-label"]),
+        (["C#; Java", "C", "C#"], ["--multi-label"]),
+        (["C##Java", "C", "C#", "Java"], []),
+    ],
+)
+def test_a_label_may_end_with_a_separator(init, queues, flags):
+    init(write_table(tickets(queues=queues)), *COLUMNS, *flags)
+    assert read_spec()["recipe"]["labels"] == ["C", "C#", "Java"]
+    assert sum(one["Queue"] in ("C", ["C"]) for *_, one in read_records()) == 60 / len(queues)
+
+
+def test_the_annotators_choice_wins_over_an_imported_label(init):
+    tasks = (
+        {"text": f"t {n}", "label": "xy"[n % 2], "id": n, "mood": "ab"[n % 2], "annotator": 1}
+        for n in range(60)
+    )
+    init(write_lines(task | {"annotation_id": 1} for task in tasks))
+    assert read_spec()["recipe"]["labels"] == ["a", "b"]
+
+
+def test_answers_that_were_rejected_in_prodigy_are_left_out(init):
+    records = (
+        {"prompt": f"q {n}", "completion": answer, "answer": answer, "_input_hash": n}
+        for n, answer in enumerate(["accept", "reject"] * 30)
+    )
+    assert "30 records because the record was rejected" in init(write_lines(records))
+    assert [one["completion"] for *_, one in read_records()] == ["accept"] * 30
+
+
+@pytest.mark.parametrize(("people", "code"), [(20, 0), (2, 1)])
+def test_an_unnamed_column_of_people_is_pointed_out(init, people, code):
+    rows = [[f"t {n}", "ab"[n % 2], n % people] for n in range(60)]
+    printed = init(write_table(rows, header=["text", "label", "Patient"]), code=code)
+    assert "The column patient is read as" in printed
+
+
+@pytest.mark.parametrize(("usable", "code"), [(60, 0), (0, 1)])
+def test_a_remedy_names_the_flag_instead_of_the_manifests_field(init, usable, code):
+    unclear = {"text": "t", "one": "a", "other": "b", "annotation_id": 1}
+    records = [{"text": f"t {n}", "one": "ab"[n % 2], "annotation_id": 1} for n in range(usable)]
+    printed = init(write_lines([*records, unclear]), code=code)
+    assert "name the right one with --label" in " ".join(printed.split())

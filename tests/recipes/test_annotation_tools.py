@@ -13,7 +13,9 @@ from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions, prepare_splits
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.files import read_file
+from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord, try_record
+from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder, LabeledTextReader
 from fedtrain.recipes.text_classification.label_cells import read_label_names
 from fedtrain.recipes.token_classification.encoder import TagEncoder, TagReader
@@ -49,6 +51,10 @@ class Skipped(str):
 
 class Left(Skipped):
     kind = LeftOut
+
+
+class Unknown(Skipped):
+    kind = UnknownLabel
 
 
 def region(word, **more):
@@ -142,6 +148,23 @@ CASES = {
             (task(chosen()), Left("not annotated"), None),
             (task(chosen(True)), Left("skipped"), None),
             (task(chosen(topic=["flu"]), chosen(topic=["cold"])), Skipped("disagree"), None),
+        ],
+    ),
+    "imported labels in JSON-MIN": Case(
+        "single",
+        "a.json",
+        [
+            ({"label": "cold"} | row(topic="flu"), ["flu"], ["cold"]),
+            ({"label": "cold"} | row(), ["cold"], ["cold"]),
+        ],
+    ),
+    "a separator at the end of a label": Case(
+        "single",
+        "a.csv",
+        [
+            ({"text": TEXT, "label": "flu"}, ["flu"], ["flu"]),
+            ({"text": TEXT, "label": "flu#"}, Unknown("not in recipe.labels"), ["flu"]),
+            ({"text": TEXT, "label": "flu|"}, Unknown("not in recipe.labels"), ["flu"]),
         ],
     ),
     "Prodigy's labels": Case("single", "a.jsonl", PRODIGY_LABELS),
@@ -343,6 +366,25 @@ def test_rejected_records_are_no_damage(tmp_path):
     count, log = prepare(path, "single")
     assert count == 10
     assert "rejected in Prodigy (and 9 more" in log
+
+
+@pytest.mark.parametrize("file", ["a.jsonl", "a.csv", "a.parquet"])
+@pytest.mark.parametrize(
+    ("settings", "count"),
+    [
+        ({}, 1),
+        ({"context": ("reply",)}, 1),
+        ({"columns": {"prompt": "text", "completion": "reply"}, **PRIVATE}, 1),
+        ({"columns": {"prompt": "text", "completion": "answer"}}, 2),
+        ({"keeps_old_reading": True}, 3),
+    ],
+)
+def test_sft_leaves_out_what_was_not_accepted_in_prodigy(tmp_path, file, settings, count):
+    write(tmp_path / file, [prodigy(one, reply=one) for one in ("reject", "accept", "ignore")])
+    options = DataOptions(files=(file,), **settings)
+    encoder = ExampleEncoder(get_tokenizer(), options)
+    training, _ = prepare_splits(tmp_path, options, encoder, tmp_path / ".c", log=print)
+    assert len(training.records) == count
 
 
 def test_prodigys_answer_can_be_the_label(tmp_path):

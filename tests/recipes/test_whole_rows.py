@@ -17,12 +17,13 @@ def read(path):
 def test_a_csv_row_keeps_its_cells_whatever_its_width(tmp_path):
     (path := tmp_path / "a.csv").write_text("Title\nID;Text;\n007;a;\n\n8;b;c\n9\n")
     names = ["ID", "Text"]
-    assert read(path) == [WholeRow(names, row) for row in (["007", "a"], ["8", "b", "c"], ["9"])]
+    rows = (["007", "a"], (), ["8", "b", "c"], ["9"])
+    assert read(path) == [WholeRow(names, row) for row in rows]
 
 
 def test_an_empty_value_in_the_only_column_is_a_row(tmp_path):
     (path := tmp_path / "a.csv").write_text('text\na\n""\n\nb\n')
-    assert [row.cells for row in read(path)] == [["a"], [""], ["b"]]
+    assert [row.cells for row in read(path)] == [["a"], [""], (), ["b"]]
 
 
 def test_excel_keeps_formula_errors_as_they_are_shown(tmp_path):

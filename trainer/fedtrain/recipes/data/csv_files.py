@@ -44,12 +44,13 @@ def find_dialect(
         if header := tables.find_header(top, columns, private=private):
             found.append((separator, header))
 
-    def rank(dialect: tuple[str, tables.Header]) -> tuple[int, int]:
-        line, names = dialect[1]
-        named = columns.count_required(names)
-        return (line, -named) if private else (-named, line)
+    def count_named(dialect: tuple[str, tables.Header]) -> int:
+        return columns.count_required(dialect[1][1])
 
-    return min(found, key=rank, default=None)
+    found.sort(key=lambda dialect: (dialect[1][0], -count_named(dialect)))
+    if found and tables.is_final(found[0][1], columns, private=private):
+        return found[0]
+    return max(found, key=count_named, default=None)
 
 
 def read_csv(

@@ -90,8 +90,7 @@ class Exports(ABC):
     def _recognize(self, record: Members) -> Callable[[Members], object] | None:
         if "annotation id" in record:
             return self._read_studio_row
-        has_hash = "input hash" in record or "task hash" in record
-        if "answer" in record and (has_hash or record["answer"] in _PRODIGY_ANSWERS):
+        if is_from_prodigy(record) or record.get("answer") in _PRODIGY_ANSWERS:
             return None if "answer" in self._taken else self._read_prodigy
         if self.names[0].endswith(".responses") and f"{self.names[0]}.status" in record:
             return self._read_argilla
@@ -106,14 +105,11 @@ class Exports(ABC):
 
     def _read_prodigy(self, record: Members) -> object:
         answer = record.pop("answer")
-        if answer == "ignore":
-            raise LeftOut("the record was ignored in Prodigy")
-        if answer in (None, ""):
-            raise LeftOut(NOT_ANNOTATED)
-        if self.names == ["answer"]:  # a question of yes or no
+        is_learned = self.names == ["answer"]
+        if left_out := judge_prodigy_answer(answer, is_learned=is_learned):
+            raise left_out
+        if is_learned:
             return answer
-        if answer == "reject":
-            raise LeftOut("the record was rejected in Prodigy")
         if answer != "accept":
             raise UnusableRecord("has an answer other than accept, reject and ignore")
         return self.read_accepted(record)
@@ -129,6 +125,21 @@ class Exports(ABC):
         if not kept:
             raise LeftOut("the record was discarded in Argilla, or has only drafts")
         return agree([sorted(one, key=str) if isinstance(one, list) else one for one in kept])
+
+
+def is_from_prodigy(record: Members) -> bool:
+    return "answer" in record and ("input hash" in record or "task hash" in record)
+
+
+def judge_prodigy_answer(answer: object, *, is_learned: bool) -> LeftOut | None:
+    """Why a record is left out, if it is. The answer to a question of yes or no `is_learned`."""
+    if answer == "ignore":
+        return LeftOut("the record was ignored in Prodigy")
+    if answer in (None, ""):
+        return LeftOut(NOT_ANNOTATED)
+    if answer == "reject" and not is_learned:
+        return LeftOut("the record was rejected in Prodigy")
+    return None
 
 
 def unpack_task(record: Members) -> Members | None:

@@ -25,10 +25,19 @@ def find_header(rows: Iterable[Row], columns: Columns, *, private: bool) -> Head
         for number, cells in rows
         if not isinstance(cells, UnusableRecord) and columns.match(cells)
     )
-    if private:
-        return next(headers, None)
+    first = next(headers, None)
+    if first is None or is_final(first, columns, private=private):
+        return first
     # A title can be the one word "Text", so a later row wins if it names more columns.
-    return max(headers, key=lambda row: columns.count_required(row[1]), default=None)
+    return max([first, *headers], key=lambda row: columns.count_required(row[1]))
+
+
+def is_final(header: Header, columns: Columns, *, private: bool) -> bool:
+    """Whether the first row that names the columns is the header, whatever follows it.
+
+    A file to predict for may lack its labels, so a row of data could name more columns.
+    """
+    return private or (columns.whole_rows and sum(bool(name.strip()) for name in header[1]) > 1)
 
 
 def measure_width(cells: Sequence[str]) -> int:
@@ -53,6 +62,9 @@ def read_rows(
 ) -> Iterator[Record]:
     """Yield a record for each row below `header` that is neither empty nor the header again.
 
+    With `columns.whole_rows` those are unusable records, so that the others keep their places, and
+    only the empty rows at the end are left out.
+
     In a `delimited` file, a row of another width means that a separator or line break in a cell
     lacks its quotes, so its cells are in the wrong columns. A shifted row can end with an empty
     cell too, so rows may end with more separators than the header only if all earlier rows did, or
@@ -76,18 +88,23 @@ def read_rows(
             return WholeRow([name.strip() for name in named], [cell.strip() for cell in cells])
         return WholeRow(named, cells)
 
+    if columns.whole_rows:
+        rows = _keep_inner_rows(rows, header, delimited=delimited)
     for number, cells in rows:
         if number <= start:
             continue
         if isinstance(cells, UnusableRecord):
             yield Record(location.at(number), cells)
             continue
-        # In a table of one column, "" is a row with an empty value, unlike an empty line.
-        is_kept = columns.whole_rows and len(cells) == len(names) == 1
-        if not (filled := measure_width(cells)) and not is_kept:
+        if not (filled := measure_width(cells)):
+            if whole := keep_whole(cells):
+                yield Record(location.at(number), UnusableRecord("the row is empty"), whole=whole)
             continue
         if filled == width and sorted(folded := _fold(cells[:filled])) == sorted(titles):
             if folded == titles:
+                if whole := keep_whole(cells):
+                    cause = "the row repeats the header"
+                    yield Record(location.at(number), UnusableRecord(cause), whole=whole)
                 continue
             cause = "a second header has the columns in a different order; split the file there"
             raise unreadable_error(location.at(number), cause)
@@ -106,6 +123,22 @@ def read_rows(
         if padded:
             values = {role: value.strip() for role, value in values.items()}
         yield Record(location.at(number), values, named, whole=keep_whole(cells))
+
+
+def _keep_inner_rows(rows: Iterable[Row], header: Header, *, delimited: bool) -> Iterator[Row]:
+    """The rows below `header` up to the last filled one, with those that a sheet leaves out."""
+    last, width = header[0], len(header[1])
+    empty: list[int] = []
+    for number, cells in rows:
+        if number <= last:
+            continue
+        # In a table of one column, "" is a row with an empty value, unlike an empty line.
+        if isinstance(cells, UnusableRecord) or measure_width(cells) or len(cells) == width == 1:
+            yield from ((at, ()) for at in (empty if delimited else range(last + 1, number)))
+            yield number, cells
+            last, empty = number, []
+        else:
+            empty.append(number)
 
 
 def _fold(cells: Sequence[str]) -> list[str]:

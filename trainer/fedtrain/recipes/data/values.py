@@ -5,11 +5,13 @@ from collections.abc import Mapping
 
 from fedtrain.recipes.data.columns import CONTEXT_FOLLOWS, Columns
 from fedtrain.recipes.data.decoding import UNDECODED
-from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord
 
 
 def read_text(value: object, what: str, *, required: bool = True) -> str:
     """Return a value with Unix line ends and composed accents; `what` names it in errors."""
+    if isinstance(value, LeftOut):
+        raise LeftOut(str(value))
     if isinstance(value, UnusableRecord):
         raise UnusableRecord(f"{what} {value}")
     if isinstance(value, bool):

@@ -4,6 +4,7 @@ import csv
 import functools
 import json
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TextIO
@@ -15,7 +16,10 @@ from fedtrain.recipes.data.record_types import Record, WholeRow
 
 OWN_COLUMNS = ("prediction", "probability", "reason")
 
-_NUMBER = re.compile(r"\s*[-+]([.,]?[0-9][0-9.,]*([eE][-+]?[0-9]+)?%?)?\s*")
+_NUMBER = re.compile(
+    r"\s*+[-+] *+([.,]?[0-9][0-9.,'\u2019 \xa0\u2009\u202f]*+([eE][-+]?[0-9]+)?"
+    r"(%|[^\W\d_]{1,3}\.?)?)?\s*"  # a unit, such as EUR or kr.
+)
 _FORMULA = re.compile(r"[\s\"]*[-+=@\uff0b\uff0d\uff1d\uff20]")
 # A spreadsheet that expects semicolons splits a cell at them, whatever the quotes say.
 _SEMICOLON = ";"
@@ -64,9 +68,14 @@ def _number_names(names: tuple[str, ...]) -> list[_Key]:
 def escape_formula(cell: str) -> str:
     """Put an apostrophe before what a spreadsheet would run as a formula, but not a number."""
     return _SEMICOLON.join(
-        f"'{part}" if _FORMULA.match(part) and not _NUMBER.fullmatch(part) else part
+        f"'{part}" if _FORMULA.match(part) and not _is_amount(part) else part
         for part in cell.split(_SEMICOLON)
     )
+
+
+def _is_amount(text: str) -> bool:
+    """Whether a text is a number with a sign, which may have a currency or a short unit."""
+    return bool(_NUMBER.fullmatch("".join(c for c in text if unicodedata.category(c) != "Sc")))
 
 
 class CsvWriter:

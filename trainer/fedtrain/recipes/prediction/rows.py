@@ -24,6 +24,13 @@ class InputColumns(Columns):
         self._inputs = sorted(bare, key=lambda role: role == "tokens")
         self._shapes += [bare[role] for role in self._inputs]
 
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        flat = super().flatten(record)
+        if isinstance(record.get("data"), dict) and not self.match_keys(flat):
+            # A task that is yet to be imported into Label Studio has only its data.
+            return super().flatten({"annotations": [], **record})
+        return flat
+
     def describe(self) -> str:
         wanted = f"a column named {' or '.join(map(self.name, self._inputs))}"
         context = " and ".join(map(self.name, self.context_roles))

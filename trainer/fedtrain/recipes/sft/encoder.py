@@ -9,7 +9,13 @@ from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
 from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.encoding import Tokenizer, find_unknown_token
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
-from fedtrain.recipes.sft.examples import Example, Turn, add_system_prompt, build_example
+from fedtrain.recipes.sft.examples import (
+    Example,
+    Turn,
+    add_system_prompt,
+    build_example,
+    leave_out_rejected,
+)
 from fedtrain.recipes.sft.pairs import PairTokenizer
 from fedtrain.recipes.sft.questions import Question, extract_prompt, find_question, pack_extra
 from fedtrain.recipes.sft.shortening import shorten_prompts
@@ -55,6 +61,9 @@ class ExampleEncoder(Encoder):
         self._chat = self._pairs or ChatTokenizer(tokenizer, options, stops)
         if separate_answers:
             self.shapes = [shape for shape in self.shapes if "text" not in shape[0]]
+
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        return leave_out_rejected(self._options, record)
 
     def describe(self) -> object:
         reading = [self._max_new_tokens, self._shorten]

@@ -3,8 +3,10 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.exports import Members, is_from_prodigy, judge_prodigy_answer
 from fedtrain.recipes.data.json_files import ANSWER_ROLES, JsonAnswer, parse_json
+from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import UnusableRecord, try_record
 from fedtrain.recipes.data.values import read_text
 
@@ -19,6 +21,7 @@ SPEAKERS = {
 }
 # Training on a conversation without these parts would teach something else than its author meant.
 UNSUPPORTED = ("tool calls", "function call", "reasoning", "reasoning content", "thinking")
+_LEARNED_ROLES = (*ANSWER_ROLES, "messages", "conversations", "text")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +32,19 @@ class Turn:
 
 
 Example = str | tuple[Turn, ...]  # a text, which is learned whole, or a conversation
+
+
+def leave_out_rejected(options: DataOptions, record: Members) -> Members:
+    """See `Encoder.flatten`. If Prodigy's record is left out, the cause replaces its answer."""
+    if options.keeps_old_reading or not is_from_prodigy(record):
+        return record
+    others = [name for role, name in options.columns.items() if role not in _LEARNED_ROLES]
+    taken = set(map(normalize_name, others))
+    learned = {normalize_name(options.columns.get(role, role)) for role in _LEARNED_ROLES} - taken
+    left_out = judge_prodigy_answer(record["answer"], is_learned="answer" in learned)
+    if left_out is None or "answer" in taken:
+        return record
+    return record | dict.fromkeys(learned & record.keys(), left_out)
 
 
 def build_example(

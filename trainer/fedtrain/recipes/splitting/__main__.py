@@ -17,6 +17,14 @@ from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.folders import Splitter
 from fedtrain.recipes.token_classification import conll
 
+_FLAGS = {
+    " (at a site, --encoding)": "",
+    "recipe.data.encoding": "--encoding",
+    "in recipe.data.columns.": "with --",
+    "set recipe.multiLabel": "add --multi-label",
+}
+"""The readers' remedies are for a manifest, and these are the same for the command."""
+
 
 def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResult:
     """Write the data, and the keys of a rehearsal, to `folder`. Raises SplitError."""
@@ -46,14 +54,20 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
     return dataclasses.replace(result, roster=roster.fingerprint)
 
 
+def _reword(message: str) -> str:
+    for remedy, flag in _FLAGS.items():
+        message = message.replace(remedy, flag)
+    return message
+
+
 def main(folder: Path) -> int:
     request = splitting.SplitRequest(**json.loads((folder / splitting.REQUEST_FILE).read_bytes()))
     answer: dict[str, object]
     try:
-        answer = dataclasses.asdict(split(request, folder))
+        result = split(request, folder)
+        answer = dataclasses.asdict(result) | {"notes": list(map(_reword, result.notes))}
     except (SplitError, FedtrainError) as error:
-        message = str(error).replace(" (at a site, --encoding)", "")
-        answer = {"error": message.replace("recipe.data.encoding", "--encoding")}
+        answer = {"error": _reword(str(error))}
     except OSError as error:
         answer = {"error": f"{error.filename or request.file}: {error.strerror}"}
     except KeyboardInterrupt:

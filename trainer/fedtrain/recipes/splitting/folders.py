@@ -56,7 +56,7 @@ class Splitter:
         self._left_out: dict[str, tuple[int, Location]] = {}
         self._shared: set[str] = set()
         self._unlabeled = self._repeated = 0
-        self._keeps_documents = True
+        self._keeps_documents, self._has_unnamed_people = True, False
         # The written files keep the names of the columns, which `fedtrain predict` then looks for.
         roles, named = (*reader.roles, "patient"), reader.options.columns
         self._columns = {role: named[role] for role in roles if role in named}
@@ -190,6 +190,7 @@ class Splitter:
         if isinstance(person, str) and people.is_placeholder(person):
             person = UnusableRecord(f"{what} has a placeholder instead of an id")
         if isinstance(person, str):
+            self._has_unnamed_people = "patient" not in self._columns
             return person
         if "patient" in self._columns or (
             self._request.is_rehearsal and "patient" in record.values
@@ -214,6 +215,11 @@ class Splitter:
         return self._branches[key]
 
     def _describe_records(self) -> Iterator[str]:
+        if self._has_unnamed_people:
+            yield (
+                "The column patient is read as the id of a person, whose records stay together. "
+                "If it is something else, rename it, or name the right column with --person."
+            )
         for cause, (count, first) in self._left_out.items():
             yield f"Left out {_count(count, 'record')} because {cause} (first: {first})."
         if self._repeated:

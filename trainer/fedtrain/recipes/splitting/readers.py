@@ -4,6 +4,7 @@ import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from fedtrain.recipes.data.decoding import recognize_encoding
 from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
 from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.sft.examples import Turn, build_example
+from fedtrain.recipes.sft.examples import Turn, build_example, leave_out_rejected
 from fedtrain.recipes.text_classification.encoder import LabeledTextReader
 from fedtrain.recipes.token_classification.encoder import TagReader
 from fedtrain.recipes.token_classification.tags import Kinds
@@ -147,7 +148,8 @@ class GenerationReader(Reader):
     recipe, roles = "SFT", ("prompt", "completion")
 
     def _prepare(self) -> tuple[Any, Any]:
-        return [shape for shape in ExampleEncoder.shapes if "text" not in shape[0]], dict
+        shapes = [shape for shape in ExampleEncoder.shapes if "text" not in shape[0]]
+        return shapes, partial(leave_out_rejected, self.options)
 
     def read(self, values: Mapping[str, object]) -> Content:
         turns = build_example(values, self.columns)

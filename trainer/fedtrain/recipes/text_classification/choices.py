@@ -19,6 +19,7 @@ from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord
 
 LABEL_COLUMNS = ("label", "labels", "category")
 _CONTROLS = ("choices", "taxonomy")
+_EMPTY: tuple[object, ...] = (None, "", [])
 
 
 class ChoiceExports(Exports):
@@ -60,7 +61,11 @@ class ChoiceExports(Exports):
         if "id" in record and "annotator" in record and not isinstance(record, TableRow):
             # JSON-MIN has the task's own data first, and leaves out a control without a choice.
             between = keys[keys.index("id") : keys.index("annotator")] or keys
-            names = [name for name in names if name in between or name in self.names]
+            controls = [name for name in names if name in between]
+            # A label that was imported with the task counts only if it is named, or the only one.
+            is_replaced = not self.is_named and any(record[n] not in _EMPTY for n in controls)
+            kept = controls if is_replaced else [*controls, *self.names]
+            names = [name for name in names if name in kept]
         values: Members = {name: _read_choices(parse_cell(record[name])) for name in names}
         # A table's cell may have several labels with separators, which a list would hide.
         values |= {name: record[name] for name in names if values[name] is None}
@@ -87,7 +92,7 @@ class ChoiceExports(Exports):
             if fitting:
                 raise self.ask_for_name("is missing, but another control or column has labels")
             return None
-        filled = [name for name, value in controls.items() if value not in (None, "", [])]
+        filled = [name for name, value in controls.items() if value not in _EMPTY]
         found = own + fitting or filled
         if any(controls[name] != controls[found[0]] for name in found):
             raise self.ask_for_name("could be one of several controls or columns")

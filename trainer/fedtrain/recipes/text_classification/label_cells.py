@@ -9,6 +9,8 @@ from fedtrain.recipes.data.values import read_text
 
 _OLD_SEPARATORS = "\n;|,#"  # doccano joins labels with the last one
 _SEPARATORS = _OLD_SEPARATORS + "\uff1b\uff5c\uff0c\u3001"  # as in Chinese and Japanese
+# A # separates only between two labels, because it is part of names such as C# and #urgent.
+_HASH = rf"(?<=[^\s{_SEPARATORS.replace('#', '')}])#(?=[^\s{_SEPARATORS}])|(?<=\s)#(?=\s)"
 _FLAG = re.compile(r"\s*(?:[01](?:\.0*)?|true|false)\s*", re.IGNORECASE)
 
 
@@ -35,10 +37,11 @@ def read_label_names(
             return listed
         splits: list[list[str]] = []
         for marks in [_OLD_SEPARATORS] if old else [_OLD_SEPARATORS, _SEPARATORS]:
-            splits += [*map(cell.split, marks), re.split(f"[{marks}]", cell)]
+            patterns = [_HASH if mark == "#" and not old else re.escape(mark) for mark in marks]
+            splits += [re.split(pattern, cell) for pattern in (*patterns, "|".join(patterns))]
         for words in splits:
             known = [is_label(word) for word in words if word.strip()]
-            if known and all(known):
+            if len(known) >= (1 if multi_label or old else 2) and all(known):
                 return words
         return splits[-1] if multi_label else [cell]
 

@@ -1,0 +1,74 @@
+"""Which rows `fedtrain predict` reads and how it writes them, for which no model is needed."""
+
+import json
+
+import openpyxl
+import pytest
+
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.prediction import rows
+from fedtrain.recipes.prediction.output import escape_formula
+from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
+from tests.support.recipes.records import get_tokenizer
+
+EMPTY, HEADER = "the row is empty", "the row repeats the header"
+
+
+def read(path):
+    """Each row's text, or the reason why it has none."""
+    options = DataOptions(files=())
+    encoder = LabeledTextEncoder(get_tokenizer(), options, ["a", "b"], {}, multi_label=False)
+    records = list(rows.read_rows(path, options, encoder, rows.InputColumns(options, encoder), []))
+    assert all(record.whole for record in records)
+    values = (record.values for record in records)
+    return [str(one) if isinstance(one, UnusableRecord) else one["text"] for one in values]
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        ("id,text\n1,x\ntext,label\n3,y\n", ["x", "label", "y"]),
+        ("id,text\n1,x\n2,a;text;label\n3,y\n", ["x", "a;text;label", "y"]),
+        ("Text,\ntext,label\nx,a\n", ["x"]),
+    ],
+)
+def test_a_later_row_replaces_a_title_but_not_a_header(tmp_path, content, expected):
+    (path := tmp_path / "a.csv").write_text(content)
+    assert read(path) == expected
+
+
+@pytest.mark.parametrize("suffix", ["csv", "xlsx"])
+@pytest.mark.parametrize("width", [1, 2])
+def test_every_row_up_to_the_last_filled_one_keeps_its_place(tmp_path, suffix, width):
+    texts = ["text", "", "x", "", "", "Text", "y", ""]
+    table = [[text, "id" if text else ""][:width] for text in texts]
+    path = tmp_path / f"a.{suffix}"
+    if suffix == "csv":
+        path.write_text("".join(",".join(row) + "\n" for row in table))
+    else:
+        book = openpyxl.Workbook()
+        for row in table:
+            book.active.append(row)
+        book.save(path)
+    assert read(path) == [EMPTY, "x", EMPTY, EMPTY, HEADER, "y"]
+
+
+def test_a_task_of_label_studio_needs_no_annotations(tmp_path):
+    tasks = [{"id": 1, "data": {"text": "x"}}, {"id": 2, "data": {"text": "y"}, "annotations": []}]
+    (path := tmp_path / "a.json").write_text(json.dumps(tasks))
+    assert read(path) == ["x", "y"]
+    path.write_text(json.dumps([{"text": "x", "data": {"text": "y"}}]))
+    assert read(path) == ["x"]
+
+
+@pytest.mark.parametrize(
+    "cell", ["-1 234,50", "-1\u202f234,50", "-1'234.50", "-5 €", "-$5", "-5 %", "-5 EUR", "-5元"]
+)
+def test_an_amount_is_not_escaped(cell):
+    assert escape_formula(cell) == cell
+
+
+@pytest.mark.parametrize("cell", ["-$A$1", "-5 €+A1", "-5 SUM(A1)", "-1 234+cmd|x!A0", "=$5"])
+def test_a_formula_that_begins_like_an_amount_is_escaped(cell):
+    assert escape_formula(cell) == f"'{cell}"
