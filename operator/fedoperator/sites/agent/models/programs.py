@@ -56,6 +56,8 @@ def preload_module(
             start_new_session=True,  # Ctrl-C must end the agent, but not this process
         )
 
+    process, has_succeeded = (_take(module) if keep else None) or start(), False
+
     def run(arguments: Sequence[str]) -> tuple[int, str]:
         nonlocal process, has_succeeded
         if process.poll() is not None:
@@ -66,7 +68,6 @@ def preload_module(
         has_succeeded = code == 0
         return code, line
 
-    process, has_succeeded = (_take(module) if keep else None) or start(), False
     try:
         yield run
     finally:
