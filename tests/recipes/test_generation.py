@@ -97,6 +97,15 @@ def test_a_batch_gives_the_answers_of_one_prompt_at_a_time(kind, options):
     assert Generator(model, LIMIT).generate(prompts, tokens=100) == expected
 
 
+def test_short_prompts_are_not_padded_to_the_length_of_a_very_long_one():
+    model, shapes = build_model("llama"), []
+    model.register_forward_pre_hook(
+        lambda _, __, inputs: shapes.append(inputs["input_ids"].shape), with_kwargs=True
+    )
+    Generator(model, 1).generate([[5] * 2, [6] * 30, [7] * 3, [8] * 3])
+    assert shapes == [(1, 30), (3, 3)]
+
+
 def test_answers_are_scored_against_the_text_of_the_file(site):
     # The tokenizer has no Chinese, and maxLength cuts this answer.
     write_tests(site, rows := [*ROWS, {"prompt": "w7", "completion": "头痛" + " w8" * 20}])

@@ -4,12 +4,13 @@ import argparse
 import contextlib
 import io
 import itertools
+import platform
 import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TextIO
+from typing import Any, TextIO
 
 import torch
 from transformers.utils import logging
@@ -110,7 +111,21 @@ def load_predictor(flags: argparse.Namespace, temporary: Path) -> tuple[Predicto
     return PREDICTORS[settings.recipe](runner, options), options
 
 
+@contextlib.contextmanager
+def _avoid_onednn() -> Iterator[None]:
+    """oneDNN keeps a kernel for each shape of batch, so memory would grow with the rows. On x86 in
+    float32, PyTorch uses it only for activations, which it can as well compute itself."""
+    backend: Any = torch.backends.mkldnn
+    was_enabled = backend.enabled
+    backend.enabled = was_enabled and (has_fast_bf16() or platform.machine() != "x86_64")
+    try:
+        yield
+    finally:
+        backend.enabled = was_enabled
+
+
 @torch.no_grad()
+@_avoid_onednn()
 def predict_file(predictor: Predictor, options: DataOptions, path: Path, out: TextIO) -> None:
     """Raises DataError if the file cannot be read, before any output, or has no usable record."""
     columns, notes = rows.InputColumns(options, predictor.encoder), list[str]()

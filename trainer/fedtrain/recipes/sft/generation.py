@@ -23,6 +23,9 @@ from fedtrain.supervisor.task_reader import read_task, runs_local_only
 Ids = Sequence[int]
 Inputs = dict[str, Any]
 
+_PADDING_PER_PASS = 32
+"""The tokens of padding that take a CPU as long as one more pass of decoding."""
+
 
 class Generator:
     """Continues prompts until a stop token, `max_new_tokens`, or the end of the model's context.
@@ -62,6 +65,13 @@ class Generator:
             width = len(prompts[order[0]])
             rows = min(size or math.inf, max(1, tokens // (width + self._limit)))
             batch = order[: int(rows)]
+            # A few long prompts get a batch of their own, if that saves the others enough padding.
+            saved, end = max(
+                ((width - len(prompts[row])) * (len(batch) - at), at)
+                for at, row in enumerate(batch)
+            )
+            if self._model.device.type == "cpu" and saved > _PADDING_PER_PASS * self._limit:
+                batch = batch[:end]
             # Padding must neither move a decoder's positions nor take up an answer's room.
             can_pad = "position_ids" in self._arguments and self._find_room(width) == self._limit
             if not (can_pad or self._has_encoder):
