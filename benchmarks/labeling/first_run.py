@@ -85,13 +85,13 @@ def score_regression(train: list[Record], test: list[Record], features: dict[str
     return float(max(model.score(*scored) for model in models))
 
 
-def measure(folder: Path) -> list[str]:
+def measure(folder: Path, cases: Sequence[Case]) -> list[str]:
     task = Banking(folder)
     texts = [text for text, _ in (*task.train, *task.test)]
     embeddings = SentenceTransformer(MODEL).encode(texts, normalize_embeddings=True)
     features = dict(zip(texts, embeddings, strict=True))
     rows = []
-    for case in CASES:
+    for case in cases:
         with tempfile.TemporaryDirectory() as work:
             write_table(task, case.divisor, table := Path(work, "tickets.csv"))
             before = count_seconds()
@@ -112,11 +112,13 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--data", type=Path, required=True, metavar="FOLDER")
+    parser.add_argument("--only", action="append", choices=[case.name for case in CASES])
     args = parser.parse_args()
     # Threads that wait for each other would count as work.
     os.environ |= {"OMP_NUM_THREADS": "1", "CUDA_VISIBLE_DEVICES": ""}
     began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
-    table = "\n".join(measure(args.data))
+    cases = [case for case in CASES if case.name in (args.only or [case.name])]
+    table = "\n".join(measure(args.data, cases))
     title = f"# `fedtrain init` beside logistic regression, {today}"
     page.write(f"{today}-first-run.md", [title, began, page.versions(PACKAGES), table])
 
