@@ -106,7 +106,8 @@ def add_parser(commands: parsing.Commands) -> None:
         "--steps",
         metavar="N",
         type=parsing.parse_count,
-        help="steps of each participant in a round, for a short run (default: chosen for the data)",
+        help="steps of each participant in a round; a short run tries the commands, but may learn "
+        "nothing (default: chosen for the data)",
     )
     add("--encoding", type=_parse_encoding, help="such as gb18030 (default: recognized)")
     add("--name", type=parsing.parse_name, help="the training's name (default: that of FILE)")

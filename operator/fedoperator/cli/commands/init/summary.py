@@ -45,7 +45,8 @@ def _describe_labels(result: SplitResult) -> Iterator[str]:
     ranked = sorted(result.labels.items(), key=lambda entry: -entry[1])
     shown = [f"{label!r} ({count:,})" for label, count in ranked]
     several = ", of which a record may have several" if result.multi_label else ""
-    yield f"{pluralize(len(ranked), 'label')}{several}: {join_first(shown, _MOST_SHOWN)}"
+    labels = pluralize(len(ranked), "label")
+    yield f"{labels} in the training records{several}: {join_first(shown, _MOST_SHOWN)}"
     enough = max(RARE, ranked[0][1] / 100)
     if rare := [text for text, (_, count) in zip(shown, ranked, strict=True) if count < enough]:
         yield f"Rare labels, which may be typos or hard to learn: {join_first(rare[::-1], 30)}"
