@@ -212,6 +212,7 @@ def test_the_table_shows_progress_metric_and_reason(a_training, kubectl) -> None
         "round": 3,
         "progress": "3/10",
         "reported": "1/2",
+        "activity": {"updatedAt": "2026-01-01T00:00:00Z", "summary": "Training 5/9", "left": "12m"},
         "score": "accuracy 0.91",
         "epsilon": "2.0 / 3",
         "guarantee": {"caveat": "4.67"},
@@ -220,13 +221,14 @@ def test_the_table_shows_progress_metric_and_reason(a_training, kubectl) -> None
     words = ("--subresource=status", "--type=merge", f"-p={json.dumps({'status': status})}")
     assert kubectl("patch", "fedt", "table", *words)[0] == 0
     header, row = kubectl("get", "fedt", "table")[1].splitlines()
-    columns = ["NAME", "PHASE", "ROUND", "PARTICIPANTS", "METRIC", "EPSILON", "CAVEAT"]
-    assert header.split() == [*columns, "REASON", "AGE"]
+    columns = ["NAME", "PHASE", "ROUND", "PARTICIPANTS", "ACTIVITY", "LEFT", "METRIC", "EPSILON"]
+    assert header.split() == [*columns, "CAVEAT", "REASON", "AGE"]
     assert row.split()[:-1] == [
         "table",
         "Training",
         "3/10",
         "1/2",
+        *("Training", "5/9", "12m"),
         "accuracy",
         "0.91",
         *("2.0", "/", "3"),
