@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedtrain.contract import HUB_PORT
+from fedtrain.contract import HUB_PORT, PROGRESS_PORT
 from tests.support.chart.documents import only
 from tests.support.resources.network_policies import Pod, may_connect
 
@@ -29,6 +29,12 @@ def test_the_operators_policy_lets_in_scrapes_and_lets_out_what_it_needs(rendere
     assert may_connect(policies, operator, elsewhere, HUB_PORT) == everywhere
     assert not may_connect(policies, operator, stranger, HUB_PORT)
     assert not may_connect(policies, operator, here, 22)
+    trainer = Pod("fedtrain-system", {"fedtrain.dev/participant": "north"})
+    gateway = Pod("fedtrain-system", {"app.kubernetes.io/component": "gateway"})
+    assert may_connect(policies, operator, trainer, PROGRESS_PORT)
+    assert may_connect(policies, operator, gateway, 8080)
+    assert not may_connect(policies, operator, stranger, PROGRESS_PORT)
+    assert not may_connect(policies, operator, stranger, 8080)
 
 
 def test_the_address_of_the_api_server_can_be_set(rendered):

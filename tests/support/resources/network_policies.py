@@ -78,10 +78,12 @@ def _is_one(peer: Mapping[str, Any], pod: Pod, namespace: str) -> bool:
 
 
 def _matches(selector: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    wanted = selector.get("matchLabels", {}).items()
-    there = selector.get("matchExpressions", [])
-    assert all(e["operator"] == "Exists" for e in there), "the others are not needed here"
-    return all(labels.get(k) == v for k, v in wanted) and all(e["key"] in labels for e in there)
+    for expression in selector.get("matchExpressions", ()):
+        assert expression["operator"] in ("Exists", "In"), expression
+        value = labels.get(expression["key"])
+        if value is None or value not in expression.get("values", [value]):
+            return False
+    return selector.get("matchLabels", {}).items() <= labels.items()
 
 
 def _is_port(ports: Sequence[Any] | None, port: int, protocol: str) -> bool:
