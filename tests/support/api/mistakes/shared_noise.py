@@ -4,6 +4,7 @@ from typing import Any
 
 from tests.support.api.mistakes.base import Mistake
 from tests.support.api.mistakes.sealing import HOLDERS, ROSTER
+from tests.support.api.mistakes.sites import PINNED
 
 BUDGET = {"epsilon": 3, "delta": 1e-5}
 PRIVACY = {"budget": BUDGET, "noise": "Shared", "roster": ROSTER, "keyHolders": HOLDERS[:2]}
@@ -86,6 +87,7 @@ OF_SHARED_NOISE = (
             "participants": [*SHARED["participants"][:3], {"name": "west", "site": "west"}],
             "quorum": {"minimum": 4, "deadline": "1h"},
             "exchange": {"claimName": "fedtrain-sites"},
+            "trainer": {"image": PINNED, "command": ["c"]},
         },
         (
             "spec.privacy.rehearsal: a rehearsal's keys protect nobody, so no site can take part; "
