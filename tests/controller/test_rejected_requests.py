@@ -245,10 +245,13 @@ async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ag
     await harness.api.request("PUT", path, {**await harness.training(), "status": {}})
     await harness.settle()
     after = await harness.status()
-    began = ("startedAt", "conditions")
-    assert {k: after[k] for k in after if k not in began} == {
-        k: before[k] for k in before if k not in began
+    timed = ("startedAt", "conditions", "activity")
+    assert {k: after[k] for k in after if k not in timed} == {
+        k: before[k] for k in before if k not in timed
     }
+    # The expected end is estimated anew, from the time of the write.
+    assert after["activity"].keys() == before["activity"].keys()
+    assert after["activity"]["summary"] == before["activity"]["summary"]
 
 
 async def test_a_reconcile_tries_only_some_deletions_if_all_are_refused(harness):

@@ -417,7 +417,7 @@ async def test_a_participant_of_two_nodes_has_its_policy_before_its_pods(harness
     await harness.settle()
     policies = (await harness.api.request("GET", harness.path("networkpolicies")))["items"]
     made = {p["metadata"]["name"]: p["metadata"]["creationTimestamp"] for p in policies}
-    assert made.keys() == {"digits.pods", "digits.nodes.north"}
+    assert made.keys() == {"digits.pods", "digits.nodes.north", "digits.progress"}
     init = (await harness.jobs())["digits-init-0-north-1"]
     assert made["digits.nodes.north"] <= init["metadata"]["creationTimestamp"]
 
