@@ -51,7 +51,8 @@ def test_a_consent_is_stored_and_shown_in_a_table(kubectl) -> None:
     words = ("--subresource=status", "--type=merge", f"-p={json.dumps(status)}")
     assert kubectl("patch", "fedc", name, *words)[0] == 0
     header, row = kubectl("get", "fedc", name)[1].splitlines()
-    assert header.split() == ["NAME", "IMAGE", "COMMAND", "GPUS", "STATE", "SENT", "NETWORK"]
+    columns = ["NAME", "IMAGE", "COMMAND", "GPUS", "STATE", "SENT", "NETWORK", "ACTIVITY"]
+    assert header.split() == columns
     assert row.split() == [name, IMAGE, '["torchrun","train.py"]', "4", "Allowed", "12"]
 
 
