@@ -62,7 +62,7 @@ class Handler(BaseHTTPRequestHandler):
             metadata = {"name": "digits", "namespace": "lab", "uid": training.uid}
             parts = {"spec": training.spec.to_dict(), "status": training.status.to_dict()}
             self._send(200, json.dumps({"metadata": metadata, **parts}))
-        elif last != "log":
+        elif last != "log" or parent not in self.server.texts:
             self._send(404, "{}")
         elif "follow" in parse_qs(url.query):
             self.server.has_ended.wait()
@@ -118,3 +118,13 @@ def test_a_log_that_cannot_be_read_hides_no_other(cluster: Cluster, capsys: Said
     (error,) = err.splitlines()
     assert error.startswith("north: ")
     assert "no route to the node" in error
+
+
+def test_a_pod_that_was_deleted_meanwhile_is_named(cluster: Cluster, capsys: Said) -> None:
+    for name in ("north", "south"):
+        cluster.add_pod(name, tasks("evaluate 0", "train 1"))
+    del cluster.texts["north"]
+    assert cluster.logs("--role=train") == 1
+    out, err = capsys.readouterr()
+    assert out.endswith("train 1\n")
+    assert err.startswith("north: the pod was deleted")

@@ -161,6 +161,19 @@ def test_after_the_end_they_have_a_minute_to_end_their_scripts():
     assert [job for job in cluster.jobs.values() if not job.finished] == []
 
 
+def test_pods_that_exit_after_the_hub_keep_their_logs():
+    """A Job has no ready pod for a moment before it is complete, like one that has not started."""
+    cluster = a_resident_cluster(rounds=1).in_round(1)
+    while not cluster.training.status.terminal:
+        cluster.succeed_all()
+    for key in [cluster.hub, *cluster.resident_jobs()]:
+        cluster.jobs[key] = replace(cluster.jobs[key], state=WorkloadState.PENDING)
+    assert cluster.reconcile().delete == ()
+    cluster.advance_time(seconds=61)
+    cluster.reconcile()
+    assert [job for job in cluster.jobs.values() if not job.finished] == []
+
+
 def test_a_new_hub_without_reports_drops_no_participant():
     cluster = a_resident_cluster(rounds=3).in_round(2)
     before = set(cluster.resident_jobs())

@@ -225,11 +225,16 @@ def _plan_shutdown(context: Context, observed: Observed) -> Plan:
     spec, status = context.spec, context.training.status
     until = (status.finished_at or context.now) + resident_pods.SHUTDOWN_GRACE
     left = [job for job in observed.workloads if not job.finished and not job.deleting]
+    residents = context.resident_jobs
+    if observed.reports_since is None:
+        # The hub may exit first. Without its reports, a pod that has just exited looks like one
+        # that has yet to start its first task, and deleting it would lose its log.
+        residents = {who: replace(one, busy=None) for who, one in residents.items()}
     staying = {
         job.uid
         for job in left
         if job.resident and context.now < until
-        if not resident_pods.should_delete(spec, context.resident_jobs, frozenset(), job)
+        if not resident_pods.should_delete(spec, residents, frozenset(), job)
     }
     # A site stops its resident script once the training has no Job for it.
     finished = (job for job in observed.workloads if job.finished and not job.deleting)

@@ -49,10 +49,10 @@ class PodLogs:
             for line in self.server.stream_lines(path, None, **query):
                 yield line.decode(errors="replace")
         except ApiError as error:
-            # Status 404 means that the pod was deleted.
-            if error.status != 404 and log.name not in self.lost:
+            if log.name not in self.lost:
                 self.lost.add(log.name)
-                print(f"{log.name}: {error}", file=sys.stderr)
+                why = "the pod was deleted, and its log with it" if error.status == 404 else error
+                print(f"{log.name}: {why}", file=sys.stderr)
 
     def follow(self, printer: Printer, is_over: Callable[[], bool]) -> None:
         """Stream all matching logs until they end, or until the wanted round does."""
