@@ -9,7 +9,7 @@ from typing import Any
 
 import pydantic
 
-from fedoperator.protocol import chunks, keys, listing, notices, offers
+from fedoperator.protocol import chunks, joining, keys, listing, notices, offers
 from fedoperator.protocol.routes import Route
 from generate.contract import split_docstring
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
@@ -35,11 +35,15 @@ MESSAGES: tuple[Any, ...] = (
     offers.OfferDocument,
     offers.Residence,
     notices.TrainingNotice,
+    notices.Introduction,
     notices.TrainingResult,
     notices.CardFacts,
     offers.Progress,
     notices.ResultReport,
     notices.CheckReport,
+    joining.JoinRequest,
+    joining.JoinAnswer,
+    joining.ProposedRoster,
     notices.ErrorResponse,
 )
 

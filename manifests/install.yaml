@@ -7274,6 +7274,19 @@ spec:
                 maximum: 10000
                 minimum: 2
                 type: integer
+              purpose:
+                maxLength: 300
+                minLength: 1
+                type: string
+                description: Why the model is trained, in a sentence that data owners read before
+                  they consent. If this or `contact` is set, sites are also told the names of all
+                  participants.
+              contact:
+                maxLength: 200
+                minLength: 1
+                type: string
+                description: Who asks the data owners for their consent, and how they can reach that
+                  person.
               shareResult:
                 type: boolean
                 description: Whether the sites that contributed an update get the final model once
@@ -11283,6 +11296,48 @@ spec:
                 maxItems: 2
                 type: array
                 x-kubernetes-list-type: set
+              invitation:
+                description: Lets the site propose its keys once. `fedtrain site invite` writes it,
+                  and `fedtrain run` or `fedtrain apply` registers the keys.
+                properties:
+                  number:
+                    description: Counts the site's invitations, so that an old manifest cannot undo
+                      a newer one.
+                    maximum: 1000000
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: SHA-256 digest of the invitation's token.
+                    example: sha256:0000000000000000000000000000000000000000000000000000000000000000
+                    maxLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    title: SHA-256 of a site's key
+                    type: string
+                  expiresAt:
+                    description: When the gateway stops accepting the token.
+                    example: '2027-06-30T00:00:00Z'
+                    format: date-time
+                    maxLength: 35
+                    title: time
+                    type: string
+                  used:
+                    default: false
+                    description: Whether the proposed keys were registered. The invitation then never
+                      adds a key again.
+                    type: boolean
+                required:
+                - number
+                - digest
+                - expiresAt
+                type: object
+              publicKey:
+                maxLength: 1664
+                minLength: 1664
+                pattern: ^[A-Za-z0-9+/]+$
+                title: public key in base64
+                type: string
+                description: The key under which the site is listed in the rosters that `fedtrain
+                  run` and `fedtrain apply` build for invited sites.
             required:
             - keys
             type: object
@@ -11386,6 +11441,35 @@ spec:
                 maxItems: 20
                 type: array
                 x-kubernetes-list-type: atomic
+              proposal:
+                description: The keys with which a site has answered its invitation. They give no
+                  access until they are in the spec.
+                properties:
+                  invitation:
+                    description: The `digest` of that invitation.
+                    example: sha256:0000000000000000000000000000000000000000000000000000000000000000
+                    maxLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    title: SHA-256 of a site's key
+                    type: string
+                  key:
+                    description: Proposed for `spec.keys`.
+                    example: sha256:0000000000000000000000000000000000000000000000000000000000000000
+                    maxLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    title: SHA-256 of a site's key
+                    type: string
+                  publicKey:
+                    maxLength: 1664
+                    minLength: 1664
+                    pattern: ^[A-Za-z0-9+/]+$
+                    title: public key in base64
+                    type: string
+                    description: Proposed for `spec.publicKey`.
+                required:
+                - invitation
+                - key
+                type: object
             type: object
         required:
         - spec

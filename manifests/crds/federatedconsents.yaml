@@ -1847,6 +1847,40 @@ spec:
                     title: text
                     type: string
                     description: Address of the coordinator's gateway.
+                  purpose:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: The training's `spec.purpose`, in the coordinator's words.
+                  contact:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: The training's `spec.contact`, in the coordinator's words.
+                  members:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    description: All participants of the training. Unless `isRosterRead`, the coordinator
+                      has stated them.
+                    x-kubernetes-list-type: atomic
+                  sharesResult:
+                    type: boolean
+                    description: Whether the coordinator says that it will offer the final model to
+                      the sites.
+                  proposedRoster:
+                    maxLength: 180000
+                    type: string
+                    description: The roster that the gateway has sent. It has no effect until the
+                      owner accepts it.
+                  identityFolder:
+                    maxLength: 8192
+                    type: string
+                    description: 'Without Kubernetes: the folder with the site''s signing key, if
+                      a roster is proposed.'
                   rounds:
                     type: integer
                     description: Number of rounds that the coordinator plans; 0 if it only evaluates

@@ -3596,6 +3596,19 @@ spec:
                 maximum: 10000
                 minimum: 2
                 type: integer
+              purpose:
+                maxLength: 300
+                minLength: 1
+                type: string
+                description: Why the model is trained, in a sentence that data owners read before
+                  they consent. If this or `contact` is set, sites are also told the names of all
+                  participants.
+              contact:
+                maxLength: 200
+                minLength: 1
+                type: string
+                description: Who asks the data owners for their consent, and how they can reach that
+                  person.
               shareResult:
                 type: boolean
                 description: Whether the sites that contributed an update get the final model once

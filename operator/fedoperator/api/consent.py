@@ -4,12 +4,11 @@ The site's agent writes the training's request into the status, and the owner an
 Without Kubernetes, a FederatedConsent is a YAML file in the agent's folder.
 """
 
-import contextlib
 import re
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Annotated, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from fedoperator.api.activity import MAX_TASKS, TaskActivity
 from fedoperator.api.adapters import BaseCopy, BaseDigest, HubName, Revision
@@ -29,6 +28,7 @@ from fedoperator.api.field_types import (
     MetricName,
     ObjectName,
     Quantity,
+    Timestamp,
     cel_is_not_reserved,
     is_reserved_env,
 )
@@ -39,7 +39,7 @@ from fedoperator.api.recipe_columns import ColumnRoles, Encoding
 from fedoperator.api.recipe_columns import Text as ColumnName
 from fedoperator.api.recipe_labels import LabelMap
 from fedoperator.api.secagg_rules import Fingerprint, PartyIdentity
-from fedoperator.api.site import IMAGE_PATTERN
+from fedoperator.api.site import IMAGE_PATTERN, MAX_ROSTER_LENGTH
 from fedoperator.api.trainer import Labels, PullSecret, Toleration
 from fedoperator.api.training import Data, Patterns, Scratch
 
@@ -63,26 +63,6 @@ NO_ROSTER = "none"
 
 RoleName = Literal["Init", "Train", "Evaluate", "Personalize", "Open", "Alone"]
 Text = Annotated[str, Field(max_length=8192)]
-
-
-def _parse_time(given: object) -> object:
-    """Parse a time from YAML. One without a zone, such as 2027-06-30, is in UTC."""
-    if isinstance(given, str):
-        with contextlib.suppress(ValueError):  # pydantic refuses a text that is not a time
-            given = datetime.fromisoformat(given)
-    if isinstance(given, datetime) and given.tzinfo is None:
-        return given.replace(tzinfo=UTC)
-    return given
-
-
-Timestamp = Annotated[
-    datetime,
-    BeforeValidator(_parse_time),
-    Field(
-        title="time",
-        json_schema_extra={"maxLength": 35, "example": "2027-06-30T00:00:00Z"},
-    ),
-]
 Uid = Annotated[
     str,
     Field(
@@ -457,6 +437,24 @@ class RequestContext(StatusModel):
 
     coordinator: MessageText | None = None
     """Address of the coordinator's gateway."""
+
+    purpose: MessageText | None = None
+    """The training's `spec.purpose`, in the coordinator's words."""
+
+    contact: MessageText | None = None
+    """The training's `spec.contact`, in the coordinator's words."""
+
+    members: Annotated[list[ShortText], Field(max_length=1000)] | None = None
+    """All participants of the training. Unless `isRosterRead`, the coordinator has stated them."""
+
+    shares_result: bool | None = None
+    """Whether the coordinator says that it will offer the final model to the sites."""
+
+    proposed_roster: Annotated[str, Field(max_length=MAX_ROSTER_LENGTH)] | None = None
+    """The roster that the gateway has sent. It has no effect until the owner accepts it."""
+
+    identity_folder: Text | None = None
+    """Without Kubernetes: the folder with the site's signing key, if a roster is proposed."""
 
     rounds: int | None = None
     """Number of rounds that the coordinator plans; 0 if it only evaluates a model."""

@@ -1,6 +1,8 @@
 """Field types that several parts of the spec share (names, paths, quantities), and their rules."""
 
+import contextlib
 import re
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Any
 
@@ -12,6 +14,25 @@ from pydantic.alias_generators import to_camel
 from fedoperator.api.base import MAX_SAFE_INTEGER, Rule
 from fedtrain import contract
 
+
+def _parse_time(given: object) -> object:
+    """Parse a time from YAML. One without a zone, such as 2027-06-30, is in UTC."""
+    if isinstance(given, str):
+        with contextlib.suppress(ValueError):  # pydantic refuses a text that is not a time
+            given = datetime.fromisoformat(given)
+    if isinstance(given, datetime) and given.tzinfo is None:
+        return given.replace(tzinfo=UTC)
+    return given
+
+
+Timestamp = Annotated[
+    datetime,
+    pydantic.BeforeValidator(_parse_time),
+    Field(
+        title="time",
+        json_schema_extra={"maxLength": 35, "example": "2027-06-30T00:00:00Z"},
+    ),
+]
 ObjectName = Annotated[
     str,
     Field(

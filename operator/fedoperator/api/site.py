@@ -10,6 +10,7 @@ from pydantic.alias_generators import to_camel
 
 from fedoperator.api import fast_network
 from fedoperator.api.base import MessageText, Model, Rule, ShortText, StatusModel
+from fedoperator.api.field_types import Timestamp
 from fedoperator.api.pod_metadata import PodIdentity
 from fedoperator.api.trainer import TrainerFields
 
@@ -43,6 +44,40 @@ Key = Annotated[
 ]
 
 
+PublicKey = Annotated[
+    str,
+    Field(
+        pattern="^[A-Za-z0-9+/]+$",
+        min_length=1664,
+        max_length=1664,
+        title="public key in base64",
+    ),
+]
+
+ROSTER_ANNOTATION = "fedtrain.dev/roster"
+"""A training's roster as JSON, which the gateway carries to the sites."""
+
+MAX_MEMBERS, MAX_ROSTER_LENGTH = 100, 180_000
+"""Limits of such a roster, because all annotations of an object must fit into 256 KiB."""
+
+
+class SiteInvitation(Model):
+    """Lets the site propose its keys once. `fedtrain site invite` writes it, and `fedtrain run` or
+    `fedtrain apply` registers the keys."""
+
+    number: Annotated[int, Field(ge=1, le=10**6)]
+    """Counts the site's invitations, so that an old manifest cannot undo a newer one."""
+
+    digest: Key
+    """SHA-256 digest of the invitation's token."""
+
+    expires_at: Timestamp
+    """When the gateway stops accepting the token."""
+
+    used: bool = False
+    """Whether the proposed keys were registered. The invitation then never adds a key again."""
+
+
 class SiteSpec(Model):
     """A data owner's cluster or machine, whose agent connects to this cluster's gateway."""
 
@@ -53,6 +88,31 @@ class SiteSpec(Model):
     """SHA-256 digests of the keys with which the site may connect; list two while you rotate a key.
     Once you remove a digest, the gateway rejects the next request with that key. An empty list
     locks the site out."""
+
+    invitation: SiteInvitation | None = None
+
+    public_key: PublicKey | None = None
+    """The key under which the site is listed in the rosters that `fedtrain run` and `fedtrain
+    apply` build for invited sites."""
+
+    @property
+    def open_invitation(self) -> SiteInvitation | None:
+        """The invitation, unless it is used. It may have expired."""
+        return None if self.invitation is None or self.invitation.used else self.invitation
+
+
+class KeyProposal(StatusModel):
+    """The keys with which a site has answered its invitation. They give no access until they are
+    in the spec."""
+
+    invitation: Key
+    """The `digest` of that invitation."""
+
+    key: Key
+    """Proposed for `spec.keys`."""
+
+    public_key: PublicKey | None = None
+    """Proposed for `spec.publicKey`."""
 
 
 MAX_TRAININGS = 20
@@ -123,6 +183,8 @@ class SiteStatus(StatusModel):
 
     trainings: list[SiteTraining] = Field(default_factory=list, max_length=MAX_TRAININGS)
     """What the site has reported about each of its latest trainings."""
+
+    proposal: KeyProposal | None = None
 
     def find_training(self, uid: str) -> SiteTraining | None:
         return next((one for one in self.trainings if one.uid == uid), None)

@@ -533,6 +533,13 @@ class TrainingSpec(Model):
     history: Annotated[int, Field(ge=2, le=10000)] = 1000
     """Number of FederatedRounds to keep; older ones are deleted."""
 
+    purpose: Annotated[str, Field(min_length=1, max_length=300)] | None = None
+    """Why the model is trained, in a sentence that data owners read before they consent. If this or
+    `contact` is set, sites are also told the names of all participants."""
+
+    contact: Annotated[str, Field(min_length=1, max_length=200)] | None = None
+    """Who asks the data owners for their consent, and how they can reach that person."""
+
     share_result: bool | None = None
     """Whether the sites that contributed an update get the final model once the training has
     succeeded. Defaults to true. Even with false, a site gets the models that its tasks need."""

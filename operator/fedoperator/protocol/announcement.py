@@ -7,9 +7,10 @@ from typing import Annotated, Any, Self
 from pydantic import BeforeValidator
 
 from fedoperator.api.guarantee import Exposure
+from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.training import Training
 from fedoperator.protocol.message import validate
-from fedoperator.protocol.notices import IDLE_PHASES, CardFacts
+from fedoperator.protocol.notices import IDLE_PHASES, CardFacts, Introduction
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.workloads import preview_workload
 from fedoperator.verdicts import guarantee, main_metric
@@ -36,6 +37,7 @@ class Announcement:
         participants: The names of each site's participants.
         model: None until the training has succeeded, and if spec.shareResult is false.
         requests: The `OfferDocument`s with which each site is asked before its first task.
+        roster: The text of the roster, if the gateway is to carry it.
     """
 
     uid: str
@@ -49,9 +51,13 @@ class Announcement:
     exposure: Exposure | None = None
     model: FinalModel | None = None
     requests: Mapping[str, list[dict[str, Any]]] = field(default_factory=dict)
+    introduction: Introduction | None = None
+    roster: str | None = None
 
     @classmethod
-    def from_training(cls, training: Training, same_spec: Self | None = None) -> Self:
+    def from_training(
+        cls, training: Training, same_spec: Self | None = None, roster: str | None = None
+    ) -> Self:
         """`same_spec` announced the same spec and base model, and saves building the requests."""
         spec, status = training.spec, training.status
         participants: dict[str, list[str]] = {}
@@ -74,6 +80,8 @@ class Announcement:
             exposure=None if exposure == Exposure() else exposure,
             model=_describe_final_model(training) if is_shared else None,
             requests=known or _build_requests(training, participants),
+            introduction=None if status.terminal else _introduce(training, roster is not None),
+            roster=roster,
         )
 
     @property
@@ -84,6 +92,9 @@ class Announcement:
     def to_document(self) -> dict[str, Any]:
         document = asdict(replace(self, requests={}))  # it would copy the requests slowly
         del document["requests"], document["exposure"]
+        for key in ("introduction", "roster"):
+            if document[key] is None:
+                del document[key]
         if self.exposure is not None:
             document["exposure"] = self.exposure.model_dump()
         if self.model is not None and self.model.card.metric is None:
@@ -95,6 +106,20 @@ class Announcement:
     def from_document(cls, document: Mapping[str, Any]) -> Self:
         """Read what `to_document` of this version has written."""
         return validate(cls, document, by_alias=False, by_name=True)
+
+
+def _introduce(training: Training, has_roster: bool) -> Introduction:
+    spec = training.spec
+    names = tuple(one.name for one in spec.participants)
+    # A coordinator that has asked for none of this may not want its sites to know each other.
+    is_open = (spec.purpose or spec.contact or has_roster) and len(names) <= MAX_MEMBERS
+    return Introduction(
+        purpose=spec.purpose,
+        contact=spec.contact,
+        members=names if is_open else (),
+        shares_result=spec.share_result is not False,
+        has_roster=has_roster,
+    )
 
 
 def _build_requests(

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Self
 from pydantic import BeforeValidator, Field, StrictBool, StrictInt, model_validator
 
 from fedoperator.api.guarantee import Exposure
+from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.protocol import message
 from fedoperator.protocol.message import Count, Message, Name, OptionalWord, PatchSizes, Uid, Word
 
@@ -89,6 +90,23 @@ class TrainingResult(Message):
         return key == "patches" and not value
 
 
+class Introduction(Message):
+    """What the coordinator tells the data owners about a training. No consent depends on it.
+
+    Args:
+        purpose, contact: As in its spec. They are free text, so escape them.
+        members: All its participants, if it has a purpose, a contact or a roster to send.
+        shares_result: Its `spec.shareResult`.
+        has_roster: Whether the gateway has its roster.
+    """
+
+    purpose: _Text | None = None
+    contact: _Text | None = None
+    members: Annotated[tuple[Name, ...], Field(max_length=MAX_MEMBERS)] = ()
+    shares_result: StrictBool = True
+    has_roster: StrictBool = False
+
+
 class TrainingNotice(Message):
     """The state of a training that has a participant at the site.
 
@@ -99,6 +117,7 @@ class TrainingNotice(Message):
         participants: Those at this site.
         key_holders: Its `spec.privacy.keyHolders`, which is empty unless updates are sealed.
         exposure: Its `status.guarantee.exposure`, if anything weakens its sealing or its epsilon.
+        introduction: Absent once the training has ended, and from gateways before 0.4.0.
         result: The final model, if the training has succeeded and the site may have it.
         withheld: Why a training that has succeeded has no `result`, such as NotShared.
     """
@@ -112,6 +131,7 @@ class TrainingNotice(Message):
     participants: Annotated[tuple[Name, ...], Field(min_length=1, max_length=1000)]
     key_holders: Annotated[tuple[Name, ...], Field(max_length=3)] = ()
     exposure: Exposure | None = None
+    introduction: Annotated[Introduction | None, message.LENIENT] = None
     result: TrainingResult | None = None
     withheld: OptionalWord = ""
 
@@ -120,7 +140,7 @@ class TrainingNotice(Message):
         return self.phase in ("Succeeded", "Failed")
 
     def is_omitted(self, key: str, value: object) -> bool:
-        return key in ("exposure", "result", "withheld") and not value
+        return key in ("exposure", "introduction", "result", "withheld") and not value
 
     @model_validator(mode="after")
     def _check_result(self) -> Self:

@@ -36,6 +36,12 @@ class Route(enum.Enum):
     """Stores the site's `ResultReport`."""
     CHECK_REPORT = "POST /v1/trainings/{uid}/check"
     """Stores the site's `CheckReport`."""
+    ROSTER = "GET /v1/trainings/{uid}/roster"
+    """Returns the training's `ProposedRoster`, if its notice has `hasRoster`."""
+    JOIN = "POST /v1/join"
+    """Takes a `JoinRequest` of up to 4 KiB, with an invitation's token in place of the key, and
+    returns a `JoinAnswer`. Each invitation gets 60 requests a minute, and all wrong tokens share
+    another 60."""
     FILLER_DOWNLOAD = "GET /v1/filler"
     """Returns `?bytes=` of filler, with which `fedtrain site check` measures the line."""
     FILLER_UPLOAD = "POST /v1/filler"

@@ -28,7 +28,7 @@ _TOTALS = (
 )
 
 
-def describe_roster(roster: Roster) -> Iterator[str]:
+def describe_roster(roster: Roster, width: int = _WIDTH) -> Iterator[str]:
     """The lines that an owner reads before accepting the roster."""
     if roster.is_rehearsal:
         yield "WARNING: This roster has throwaway keys from a rehearsal, so it protects nobody."
@@ -43,7 +43,7 @@ def describe_roster(roster: Roster) -> Iterator[str]:
         yield ""
         for text in (*_describe_sharing(roster, roster.colluders), *_TOTALS):
             indent = "  " if text.startswith("- ") else ""
-            yield from textwrap.wrap(text, _WIDTH, subsequent_indent=indent)
+            yield from textwrap.wrap(text, width, subsequent_indent=indent)
         yield ""
 
 

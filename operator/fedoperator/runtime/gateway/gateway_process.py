@@ -118,6 +118,8 @@ class GatewayProcess:
         """Where the gateway's log lines and failures go; the runner connects its console."""
         self.on_poll: Callable[[], None] = lambda: None
         """Called at least once a second, to look for changed keys."""
+        self.roster: str | None = None
+        """The text of the training's roster, if the gateway is to carry it to the sites."""
 
     def set_keys(self, keys: SiteKeys) -> None:
         """Make the gateway accept exactly these keys."""
@@ -129,7 +131,8 @@ class GatewayProcess:
         # A run's base model is known from its start.
         same_spec = self._announced if training.spec is self._spec else None
         self._spec = training.spec
-        if (announcement := Announcement.from_training(training, same_spec)) != self._announced:
+        announcement = Announcement.from_training(training, same_spec, self.roster)
+        if announcement != self._announced:
             notice_files.write_announcement(self._run_dir, announcement)
             self._announced = announcement
 

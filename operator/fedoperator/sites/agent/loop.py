@@ -13,6 +13,7 @@ from typing import NoReturn
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.kube import errors
+from fedoperator.protocol.joining import ProposedRoster
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem, WorkloadState
@@ -32,6 +33,7 @@ from fedoperator.sites.consent_check import consent_name
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER = "cluster", "second agent", "notices", "ledger"
+_ROSTER = "roster"
 _TOPICS = {GATEWAY, REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER, live_progress.TOPIC}
 """The terminal's topics, besides offer ids."""
 
@@ -47,6 +49,7 @@ def poll(agent: Agent) -> bool:
     try:
         agent.requests.run_callbacks()
         _request_offers(agent)
+        _request_roster(agent)
         changed = agent.runner.poll()
         _stop_tasks_without_consent(agent)
         changed |= agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
@@ -159,6 +162,24 @@ def _request_offers(agent: Agent) -> None:
     if agent.requests.can_start(GATEWAY) and not agent.duplicate_error:
         wait = agent.client.start_poll(agent.cursor, lambda r: Listing.from_document(read_json(r)))
         track_request(agent, GATEWAY, wait, functools.partial(_handle_offers, agent))
+
+
+def _request_roster(agent: Agent) -> None:
+    """Fetch each training's roster once, for the owner to review."""
+    notices = (agent.trainings or {}).items()
+    uids = [uid for uid, one in notices if one.introduction and one.introduction.has_roster]
+    agent.rosters = {uid: agent.rosters[uid] for uid in uids if uid in agent.rosters}
+    uid = next((uid for uid in uids if uid not in agent.rosters), None)
+    if uid is not None and agent.requests.can_start(_ROSTER):
+        wait = agent.client.start_request(
+            "GET",
+            "trainings",
+            uid,
+            "roster",
+            read=lambda r: ProposedRoster.from_document(read_json(r)),
+        )
+        track_request(agent, _ROSTER, wait, lambda sent: agent.rosters.update({uid: sent.text}))
+        agent.requests.delay(_ROSTER, 1.0)  # the gateway may have dropped it since its notice
 
 
 def _handle_offers(agent: Agent, listing: Listing) -> None:

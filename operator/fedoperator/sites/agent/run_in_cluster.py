@@ -102,7 +102,7 @@ def run(options: argparse.Namespace) -> None:
             use_key=client.use_key,
             format_hint=lambda key: _format_hint(options.name, key),
         )
-        coordinator = Coordinator(options.url, lambda: agent.trainings)
+        coordinator = Coordinator(options.url, lambda: agent.trainings, lambda: agent.rosters)
         host, terminal = JobHost(namespace, options.name, chart, folder), LogTerminal(folder.root)
         limit = parse_duration(chart.resident or "0s").total_seconds()
         runner = ResidentRunner(host, folder, _open_hub(options, signals.wake), limit, terminal.log)

@@ -108,7 +108,9 @@ def run(options: SiteOptions) -> int:
                     resident=options.resident,
                     identity=identity,
                     scripts=SiteScripts(machine.scripts, folder.root),
-                    coordinator=Coordinator(options.url, lambda: agent.trainings),
+                    coordinator=Coordinator(
+                        options.url, lambda: agent.trainings, lambda: agent.rosters
+                    ),
                     log=terminal.log,
                 ),
                 terminal=terminal,

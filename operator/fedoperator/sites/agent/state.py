@@ -67,6 +67,7 @@ class Agent:
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
         early: The requests of the participants that have no task, by offer id.
         trainings: The gateway's notices by training uid; None if it sends none, as older ones do.
+        rosters: The unchecked rosters that the gateway has sent, by training uid.
         records: By offer id, like `tasks` and `early`.
         duplicate_error: The gateway's message that the site has another agent, if it does.
         resident: The uids of the trainings whose scripts may stay running between tasks.
@@ -90,6 +91,7 @@ class Agent:
     tasks: dict[str, OfferedTask] | None = None
     early: dict[str, OfferedTask] = field(default_factory=dict)
     trainings: Mapping[str, TrainingNotice] | None = None
+    rosters: dict[str, str] = field(default_factory=dict)
     records: dict[str, TaskRecord] = field(default_factory=lambda: defaultdict(TaskRecord))
     duplicate_error: str = ""
     resident: frozenset[str] = frozenset()

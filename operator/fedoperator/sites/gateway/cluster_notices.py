@@ -13,6 +13,7 @@ import pydantic
 
 from fedoperator.api import GROUP, VERSION
 from fedoperator.api import training as training_api
+from fedoperator.api.site import ROSTER_ANNOTATION
 from fedoperator.api.training import Training
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
@@ -93,8 +94,9 @@ def _has_sites(document: Mapping[str, Any]) -> bool:
 def _parse(document: Object) -> Announcement | None:
     if is_deleting(document):
         return None
+    roster = (document["metadata"].get("annotations") or {}).get(ROSTER_ANNOTATION)
     try:
-        return Announcement.from_training(Training.from_object(document))
+        return Announcement.from_training(Training.from_object(document), roster=roster)
     except pydantic.ValidationError as error:
         extra = {"training": document["metadata"]["name"], "error": error.errors()[0]["msg"]}
         _log.warning("cannot read a training, so its sites get no notices", extra=extra)

@@ -34,6 +34,11 @@ def withdrawn_error(offer_id: str) -> RequestError:
     return RequestError(410, "WorkNotWanted", f"task {offer_id[:200]!r} is not on offer")
 
 
+def unstored_keys_error(site: str, why: Exception) -> RequestError:
+    _log.warning("cannot store the keys that %s proposes: %s", site, why)
+    return RequestError(503, "KeysNotStored", "the coordinator cannot store your keys right now")
+
+
 def unknown_folder_error() -> RequestError:
     message = "the staging folder of this output does not exist; restart the upload"
     return RequestError(404, "FolderUnknown", message)

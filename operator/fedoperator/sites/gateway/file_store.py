@@ -13,12 +13,15 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from fedoperator.api.site import KeyProposal, SiteSpec
 from fedoperator.common.files import write_atomic
 from fedoperator.protocol.offers import InvalidOffer, Offer, Progress
+from fedoperator.runtime.gateway import invitation_files
 from fedoperator.runtime.gateway.gateway_process import KEYS_FILE
+from fedoperator.runtime.gateway.invitation_files import INVITED_FILE
 from fedoperator.runtime.gateway.site_offers import OFFER_FILE, STATE_FILE
 from fedoperator.sites.gateway import events
-from fedoperator.sites.gateway.errors import withdrawn_error
+from fedoperator.sites.gateway.errors import unstored_keys_error, withdrawn_error
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore
 from fedtrain.contract import ProgressRecord, progress_file
 
@@ -35,10 +38,24 @@ class FileTaskStore(TaskStore):
         self._wake = wake
         self._stats: Mapping[str, tuple[int, int]] = {}
         self._keys: Mapping[str, list[str]] = {}
+        self._invited: Mapping[str, SiteSpec] = {}
         self._notified = asyncio.Event()
 
     def site_keys(self) -> Mapping[str, list[str]]:
         return self._keys
+
+    def invited_sites(self) -> Mapping[str, SiteSpec]:
+        return self._invited
+
+    def find_proposal(self, site: str) -> KeyProposal | None:
+        return invitation_files.read_proposals(self._out).get(site)
+
+    async def write_proposal(self, site: str, proposal: KeyProposal) -> None:
+        try:
+            invitation_files.add_proposal(self._out, site, proposal)
+        except OSError as error:
+            raise unstored_keys_error(site, error) from error
+        self._wake()
 
     async def write_progress(self, task: SiteTask, progress: Progress) -> None:
         offer = self._out / "children" / task.offer.workload_name / OFFER_FILE
@@ -75,6 +92,8 @@ class FileTaskStore(TaskStore):
         for path in map(Path, changed):
             if path.name == KEYS_FILE:
                 self._keys = json.loads(path.read_text()) if path.exists() else {}
+            elif path.name == INVITED_FILE:
+                self._invited = invitation_files.read_invited(self._out)
             else:
                 self._set_task(str(path), self._read(path))
 
@@ -103,8 +122,8 @@ class FileTaskStore(TaskStore):
 
 
 def _stat_files(out: Path) -> dict[str, tuple[int, int]]:
-    """Path → inode and modification time, for sites.json and each offer.json. These values change
-    when a file is replaced.
+    """Path → inode and modification time, for the files about sites and each offer.json. These
+    values change when a file is replaced.
 
     The gateway looks at hundreds of offers five times a second, and `Path` would take four times as
     long as strings.
@@ -112,7 +131,7 @@ def _stat_files(out: Path) -> dict[str, tuple[int, int]]:
     children = out / "children"
     offers = [f"{children}/{name}/{OFFER_FILE}" for name in os.listdir(children)]
     stats = {}
-    for path in (str(out / KEYS_FILE), *offers):
+    for path in (str(out / INVITED_FILE), str(out / KEYS_FILE), *offers):
         try:
             status = os.stat(path)
         except (FileNotFoundError, NotADirectoryError):

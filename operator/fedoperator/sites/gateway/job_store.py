@@ -16,6 +16,7 @@ import kopf
 
 from fedoperator.api import GROUP, VERSION
 from fedoperator.api import site as site_api
+from fedoperator.api.site import KeyProposal, SiteSpec, SiteStatus
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.informer import WatchSpec
@@ -24,7 +25,7 @@ from fedoperator.resources.labels import OFFER_ANNOTATION, SITE_LABEL, is_remote
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.resources.remote_job_status import build_status, read_heard_at, read_progress
 from fedoperator.sites.gateway import events
-from fedoperator.sites.gateway.errors import RequestError
+from fedoperator.sites.gateway.errors import RequestError, unstored_keys_error
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task
 
 MIN_LIST_INTERVAL = 0.5
@@ -72,10 +73,29 @@ class JobTaskStore(TaskStore):
         self._loop = asyncio.get_running_loop()
 
     def site_keys(self) -> Mapping[str, list[str]]:
-        if not self.synced.is_set():
-            message = "the gateway is still starting; try again"
-            raise RequestError(503, "GatewayStarting", message)
+        self._require_sites()
         return {name: site["spec"]["keys"] for name, site in self.sites.items()}
+
+    def invited_sites(self) -> Mapping[str, SiteSpec]:
+        self._require_sites()
+        specs = ((name, site["spec"]) for name, site in self.sites.items())
+        return {name: SiteSpec.model_validate(spec) for name, spec in specs if "invitation" in spec}
+
+    def find_proposal(self, site: str) -> KeyProposal | None:
+        return SiteStatus.model_validate(self.sites[site].get("status") or {}).proposal
+
+    async def write_proposal(self, site: str, proposal: KeyProposal) -> None:
+        # The resourceVersion makes this fail if another gateway has taken other keys meanwhile.
+        known = self.sites[site]
+        status = {**(known.get("status") or {}), "proposal": proposal.to_dict()}
+        try:
+            await self.write_site_status(known, status)
+        except errors.ClusterError as error:
+            raise unstored_keys_error(site, error) from error
+
+    def _require_sites(self) -> None:
+        if not self.synced.is_set():
+            raise RequestError(503, "GatewayStarting", "the gateway is still starting; try again")
 
     async def write_progress(self, task: SiteTask, progress: Progress) -> None:
         for _ in range(MAX_WRITE_TRIES):

@@ -67,6 +67,10 @@ class NoticeBoard:
         announcement = (self._by_site or {}).get(site, {}).get(uid)
         return None if announcement is None else announcement.name
 
+    def find_roster(self, site: str, uid: str) -> str | None:
+        announcement = (self._by_site or {}).get(site, {}).get(uid)
+        return None if announcement is None else announcement.roster
+
     def find_result(self, site: str, uid: str) -> tuple[TrainingNotice, ModelFiles] | None:
         """The notice and the final model of the training `uid`, if the site may have that model."""
         announcement = (self._by_site or {}).get(site, {}).get(uid)
@@ -88,6 +92,7 @@ class NoticeBoard:
             participants=tuple(training.participants[site]),
             key_holders=tuple(training.key_holders),
             exposure=training.exposure,
+            introduction=training.introduction,
         )
         if training.phase != "Succeeded":
             return notice, None

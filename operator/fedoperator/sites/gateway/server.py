@@ -21,6 +21,7 @@ from aiohttp import web
 from fedoperator.api.site import SiteTraining
 from fedoperator.common import escape
 from fedoperator.protocol import keys
+from fedoperator.protocol.joining import ProposedRoster
 from fedoperator.protocol.listing import Listing
 from fedoperator.protocol.notices import (
     FEATURES_HEADER,
@@ -38,6 +39,7 @@ from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.confirmations import ConfirmationTracker
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.gateway.errors import RequestError, error_middleware
+from fedoperator.sites.gateway.joining import JoinHandler
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
 from fedoperator.sites.gateway.model_files import find_model, may_reappear
 from fedoperator.sites.gateway.notice_board import NoticeBoard
@@ -107,12 +109,14 @@ class Gateway:
             Route.RESULT_PATCH_FILE: patches.send_file,
             Route.RESULT_REPORT: results.receive_report,
             Route.CHECK_REPORT: self._handle_check,
+            Route.ROSTER: self._handle_roster,
             Route.FILLER_DOWNLOAD: check_handlers.send_filler,
             Route.FILLER_UPLOAD: check_handlers.discard_filler,
             Route.GOODBYE: self._handle_goodbye,
         }
         application = web.Application(middlewares=[error_middleware], client_max_size=RECEIPT_LIMIT)
-        for route in Route:
+        application.router.add_post(Route.JOIN.path, JoinHandler(self._store).answer)
+        for route in (route for route in Route if route is not Route.JOIN):
             answer = functools.partial(self._answer, route, handlers[route])
             application.add_routes(web.route(verb, route.path, answer) for verb in route.methods)
         for path in versions.OTHER_PATHS:
@@ -265,6 +269,11 @@ class Gateway:
         facts = SiteTraining(name=name, uid=uid, check="Passed" if report.passed else "Failed")
         self.records.record(site, facts)
         return web.Response(status=204)
+
+    async def _handle_roster(self, request: web.Request, site: str) -> web.StreamResponse:
+        if (text := self.notices.find_roster(site, request.match_info["uid"])) is None:
+            raise RequestError(410, "RosterUnknown", "the gateway has no such roster for this site")
+        return web.json_response(ProposedRoster(text=text).to_document())
 
     async def _record_result(self, site: str, notice: TrainingNotice, report: ResultReport) -> None:
         facts = SiteTraining(name=notice.name, uid=notice.uid, has_result=not report.reason)

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
+from fedoperator.api.site import KeyProposal, SiteSpec
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.sites.gateway.errors import withdrawn_error
 from fedtrain.contract import ProgressRecord
@@ -37,6 +38,18 @@ class TaskStore(ABC):
     @abstractmethod
     def site_keys(self) -> Mapping[str, Collection[str]]:
         """The digests of each site's keys."""
+
+    @abstractmethod
+    def invited_sites(self) -> Mapping[str, SiteSpec]:
+        """The sites that have an invitation, used or not."""
+
+    @abstractmethod
+    def find_proposal(self, site: str) -> KeyProposal | None:
+        """The keys that an invited site has proposed last."""
+
+    @abstractmethod
+    async def write_proposal(self, site: str, proposal: KeyProposal) -> None:
+        """Store them so that they outlast the gateway. Raises RequestError."""
 
     @abstractmethod
     async def write_progress(self, task: SiteTask, progress: Progress) -> None:

@@ -13,10 +13,11 @@ from fedtrain.contract import Role
 
 @dataclass(frozen=True, slots=True)
 class Coordinator:
-    """The gateway's address, and a function that returns its latest notices by training uid."""
+    """The gateway's address, and functions that return its notices and rosters by training uid."""
 
     url: str | None = None
     list_notices: Callable[[], Mapping[str, TrainingNotice] | None] = lambda: None
+    list_rosters: Callable[[], Mapping[str, str]] = dict
 
     def describe(self, offer: Offer, old: Consent) -> RequestContext:
         """What the coordinator says about the training. An older gateway sends no notices, and its
@@ -31,6 +32,13 @@ class Coordinator:
         if notices is not None and (notice := notices.get(task.uid)) is not None:
             rounds, holders = notice.rounds, list(notice.key_holders)
             exposure = notice.exposure.merge(exposure) if notice.exposure else exposure
+            if (said := notice.introduction) is not None:
+                known = known.replace(
+                    purpose=said.purpose and escape.line(" ".join(said.purpose.split()))[:300],
+                    contact=said.contact and escape.line(" ".join(said.contact.split()))[:200],
+                    members=list(said.members) or None,
+                    shares_result=said.shares_result,
+                )
         if rounds == 0 and task.role not in (Role.INIT, Role.EVALUATE):
             rounds = None  # the offer contradicts the notice
         if task.role is Role.TRAIN:
@@ -39,6 +47,11 @@ class Coordinator:
             holders = [escape.line(str(name))[:253] for name in first]
         return RequestContext(
             coordinator=self.url and self.url[:2048],
+            purpose=known.purpose,
+            contact=known.contact,
+            members=known.members,
+            shares_result=known.shares_result,
+            proposed_roster=self.list_rosters().get(task.uid, known.proposed_roster),
             rounds=rounds,
             key_holders=None if task.roster is None else holders,
             exposure=exposure,

@@ -83,8 +83,7 @@ class FileConsentStore:
     _copied: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
-        if self.identity is not None:
-            accepted = self.identity.refresh(self.log)
+        if self.identity is not None and (accepted := self.identity.refresh(self.log)):
             self.roster, self.terms = accepted.fingerprint, accepted.terms
         decision = self._evaluate(offer, now, is_newest)
         if self.allow_all and decision.violations and not decision.is_final:
@@ -142,6 +141,10 @@ class FileConsentStore:
         context = context.replace(site_roster=self.roster or NO_ROSTER)
         if (terms := self._find_terms(offer)) is not None:
             context = terms.add_to(context)
+        if self.identity is None or offer.task.roster in (None, self.roster):
+            context = context.replace(proposed_roster=None)
+        elif context.proposed_roster is not None:
+            context = context.replace(identity_folder=str(self.identity.folder.resolve()))
         if inherited := os.environ.get(DATA_ENV):
             context = context.replace(data_folder=escape.line(inherited)[:8192])
         if self.scripts is not None and (asked := consent.status.asked) is not None:
@@ -195,6 +198,14 @@ class FileConsentStore:
     def _check_roster(self, offer: Offer) -> Iterator[str]:
         """Explain why the training's roster is not the one that the site has accepted."""
         wanted = offer.task.roster
+        if self.identity is not None and self.roster is None:
+            # Otherwise a coordinator could invite a site to seal its updates, and then not seal.
+            yield (
+                "the training has no roster, but this site was invited to sign its updates"
+                if wanted is None
+                else "the data owner has not accepted the roster yet"
+            )
+            return
         if wanted == self.roster:
             return
         if self.roster is None:

@@ -24,43 +24,44 @@ class AcceptedRoster:
 
 class IdentityFolder:
     """The agent's --identity, in which `fedtrain keys accept` may replace the roster at any time.
-    Raises UsageError unless it has a valid one."""
+    Raises UsageError unless it has a valid one, or `is_invited` and it has none yet."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, folder: Path, *, is_invited: bool = False) -> None:
+        self.folder = folder
         self._version = self._read_version()
-        self._roster = self._read()
+        self._roster = None if is_invited and self._version is None else self._read()
 
-    def refresh(self, log: Callable[[str], None]) -> AcceptedRoster:
-        """The roster in the folder, or the last valid one."""
+    def refresh(self, log: Callable[[str], None]) -> AcceptedRoster | None:
+        """The roster in the folder, or the last valid one, if there has been any."""
         if (version := self._read_version()) != self._version:
-            self._version, old = version, self._roster.fingerprint
+            self._version, old = version, self._roster
             try:
                 self._roster = self._read()
             except UsageError as error:
                 log(escape.line(f"{error}; run `fedtrain keys accept` again"))
-            if self._roster.fingerprint != old:
-                log(f"now using the roster {self._roster.fingerprint} in place of {old}")
+            if self._roster is not None and self._roster != old:
+                replaced = f" in place of {old.fingerprint}" if old else ""
+                log(f"now using the roster {self._roster.fingerprint}{replaced}")
         return self._roster
 
     def _read_version(self) -> tuple[int, ...] | None:
         try:
-            stats = (self._folder / ROSTER_FILE).stat()
+            stats = (self.folder / ROSTER_FILE).stat()
         except OSError:
             return None
         return stats.st_ino, stats.st_size, stats.st_ctime_ns
 
     def _read(self) -> AcceptedRoster:
-        path = self._folder / ROSTER_FILE
+        path = self.folder / ROSTER_FILE
         command = [sys.executable, "-P", "-m", "fedtrain.identity", "fingerprint", "--", str(path)]
         found = subprocess.run(command, capture_output=True, text=True)
         if found.returncode != os.EX_OK:
             why = found.stderr.strip().rpartition("\n")[2]
-            raise UsageError(f"--identity {self._folder}: {why}")
+            raise UsageError(f"--identity {self.folder}: {why}")
         try:
             terms = RosterTerms.from_json(path.read_bytes())
         except (OSError, ValueError, KeyError) as error:
-            raise UsageError(f"--identity {self._folder}: {error}") from error
+            raise UsageError(f"--identity {self.folder}: {error}") from error
         return AcceptedRoster(found.stdout.strip(), terms)
 
 
