@@ -172,4 +172,3 @@ nav:
   - benchmarks/slow-networks.md
   - benchmarks/privacy.md
   - benchmarks/fine-tuning.md
-  - benchmarks/convergence.md

@@ -2,9 +2,9 @@
 
     python -m benchmarks.convergence             # five seeds, ten rounds each: a quarter of an hour
 
-The seed decides which participants train in each round, and the order of the images. The README of
-the digits example expects an accuracy of .99 after ten rounds (CNN, IID, 3 of 5 participants per
-round, 5 local epochs). The training method is FedAvg (McMahan and others 2017).
+The seed decides which participants train in each round, and the order of the images. Expect an
+accuracy of about .99 after ten rounds (CNN, IID, 3 of 5 participants per round, 5 local epochs).
+The training method is FedAvg (McMahan and others 2017).
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Draws the README's picture."""
+"""Draws the picture in docs/benchmarks/privacy.md."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path

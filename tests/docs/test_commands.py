@@ -146,6 +146,12 @@ def test_the_targets_of_make_exist() -> None:
         assert f"\n{target}:" in makefile, target
 
 
+def test_the_readme_begins_with_how_to_run_it_and_with_the_tests_of_ci() -> None:
+    (targets,) = re.findall(r"^for target in (.*); do$", (ROOT / ".ci/run").read_text(), re.M)
+    expected = ["make run", *(f"make {name}" for name in targets.split() if name != "tools")]
+    assert commands(README)[: len(expected)] == expected
+
+
 def test_images_are_built_from_targets_that_exist() -> None:
     stages = (ROOT / "Dockerfile").read_text()
     built = [c for c in commands(INSTALL) if c.startswith("docker build")]
