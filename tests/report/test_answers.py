@@ -57,6 +57,14 @@ def test_everybody_who_must_act_is_named() -> None:
     ]
 
 
+def test_a_wait_for_consent_is_no_alarm() -> None:
+    why = {"reason": "ConsentMissing", "message": "the data owner has not answered this request"}
+    shown = page.render(a_training(spec=AT_SITES, phase="Blocked", **why), [])
+    assert 'class="badge info">Waiting for consent' in shown
+    assert 'class="notice bad"' not in shown
+    assert "ConsentMissing" not in shown.partition("</header>")[0]
+
+
 def test_a_site_that_was_asked_before_its_first_task_is_named() -> None:
     training = a_training(spec=AT_SITES, phase="Initialising")
     sites = [a_site("north"), a_site("west", consent="Pending")]

@@ -168,7 +168,9 @@ def test_terms_are_read_only_from_the_roster_with_that_fingerprint():
     for colluders in (None, 2):
         roster = Roster.from_keys(keys, HOLDERS, 4, colluders)
         text = roster.to_json().encode()
-        terms = RosterTerms(holders=HOLDERS, minimum=4, colluders=colluders)
+        terms = RosterTerms(
+            holders=HOLDERS, minimum=4, colluders=colluders, members=tuple(sorted(roster.keys))
+        )
         assert read_terms(text, roster.fingerprint) == terms
         assert read_terms(text, ROSTER) is None
     assert read_terms(b"", ROSTER) is None

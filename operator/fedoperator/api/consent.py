@@ -55,6 +55,9 @@ DEFAULT_LEDGER = "default"
 LEDGERS_LIMIT = 64
 """Largest number of privacy ledgers in the status of a FederatedConsent."""
 
+MEMBERS_LIMIT = 1000
+"""Largest number of members in the status of a FederatedConsent."""
+
 SCRIPTS_LIMIT = 500
 """Largest number of files whose digests a FederatedConsent holds."""
 
@@ -444,7 +447,7 @@ class RequestContext(StatusModel):
     contact: MessageText | None = None
     """The training's `spec.contact`, in the coordinator's words."""
 
-    members: Annotated[list[ShortText], Field(max_length=1000)] | None = None
+    members: Annotated[list[ShortText], Field(max_length=MEMBERS_LIMIT)] | None = None
     """All participants of the training. Unless `isRosterRead`, the coordinator has stated them."""
 
     shares_result: bool | None = None

@@ -6,6 +6,10 @@ from fedoperator.api.consent import PLURAL
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.sites.consent_check import Consent, parse_consent
 
+IDENTITY_SECRET = "fedtrain-identity"  # noqa: S105 (the name of a Secret)
+"""Where `fedtrain site join` puts the signing key. While it exists, every consent should name it,
+even for a training without a roster, which the agent then refuses."""
+
 
 def read_all(server: KubeClient) -> dict[str, Consent | None]:
     """All consents by name, with None for an invalid one. Empty for a user who may only read single

@@ -116,6 +116,25 @@
     input.focus();
   }
 
+  // The server looks into the chosen folder, and the next refresh brings its columns. A mistake in
+  // a form that is half filled is not shown until a button is pressed.
+  let looking = 0;
+  document.addEventListener("input", ({ target: { form, name } }) => {
+    if (!seen.has(form?.id) || !/^(data|person|one-each|encoding|column-.*)$/.test(name)) return;
+    clearTimeout(looking);
+    looking = setTimeout(async () => {
+      await send(`${location.pathname}/look`, { method: "POST", body: new URLSearchParams(new FormData(form)) });
+      refresh();
+    }, 400);
+  });
+  document.addEventListener("click", ({ target }) => {
+    if (!target.matches("form.live [data-fill]")) return;
+    const input = document.getElementById(target.dataset.fill);
+    input.value = target.textContent;
+    input.focus();
+    input.dispatchEvent(new Event("input", { bubbles: true }));
+  });
+
   const sending = new Set();
   document.addEventListener("submit", async (event) => {
     event.preventDefault();
@@ -124,13 +143,16 @@
     if (seen.has(form.id)) body.set("shown", seen.get(form.id));
     if (sending.has(form.id) || (button.dataset.confirm && !confirm(button.dataset.confirm))) return;
     for (const line of [notice, ...form.querySelectorAll(".problem[data-keep]")]) line.textContent = "";
+    clearTimeout(looking);
     sending.add(form.id);
     const [response, text] = await send(url, { method: "POST", body });
     sending.delete(form.id);
     if (response.ok || !form.isConnected) announce(text, response.ok);
     else showMistake(form, response.headers.get("Fedtrain-Field"), text);
     // The owner's own answer changes the digest too.
-    if (response.ok && /\/(allow|refuse|withdraw)$/.test(url)) seen.delete(`answer-${body.get("name")}`);
+    if (response.ok && /\/(allow|change|refuse|withdraw)$/.test(url)) {
+      for (const verb of ["answer", "change"]) seen.delete(`${verb}-${body.get("name")}`);
+    }
     refresh();
   });
 

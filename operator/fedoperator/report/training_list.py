@@ -36,7 +36,7 @@ def _render_card(training: Training, live: forms.Live) -> Raw:
     status = training.status
     link = element("a", training.name, href=live.training_url(training.name))
     started = f", started on {status.started_at:%Y-%m-%d}" if status.started_at else ""
-    is_stuck = status.phase in ("Blocked", "Failed")
+    is_stuck = status.phase in ("Blocked", "Failed") and not state.is_awaiting_consent(training)
     facts = [
         ("Progress", state.describe_progress(training) + started),
         ("Cause", widgets.prose(truncate(status.message, 300)) if is_stuck else None),
@@ -46,6 +46,6 @@ def _render_card(training: Training, live: forms.Live) -> Raw:
     return widgets.card(
         markup.join([link, state.render_badge(training)], " "),
         widgets.facts(facts),
-        tone="bad" if status.phase == "Blocked" else "plain",
+        tone="bad" if is_stuck and status.phase == "Blocked" else "plain",
         key=f"training-{training.name}",
     )

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Self
 
-from fedoperator.api.consent import RequestContext
+from fedoperator.api.consent import MEMBERS_LIMIT, RequestContext
 from fedoperator.api.training import TrainingSpec
 
 _SHARED_NOISE_VERSION = 3
@@ -19,6 +19,7 @@ class RosterTerms:
     holders: tuple[str, ...] = ()
     minimum: int = 3
     colluders: int | None = None
+    members: tuple[str, ...] = ()
 
     @classmethod
     def from_json(cls, text: bytes) -> Self:
@@ -29,12 +30,14 @@ class RosterTerms:
             holders=tuple(map(str, document["holders"])),
             minimum=int(document["minimum"]),
             colluders=document["colluders"] if shares_noise else None,
+            members=tuple(sorted(map(str, document["keys"]))),
         )
 
     def add_to(self, context: RequestContext) -> RequestContext:
         """The context of a request for this roster, with facts in place of the coordinator's."""
         return context.replace(
             key_holders=list(self.holders),
+            members=list(self.members[:MEMBERS_LIMIT]) or None,
             is_roster_read=True,
             minimum=None if self.colluders is None else self.minimum,
             colluders=self.colluders,

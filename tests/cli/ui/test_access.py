@@ -95,8 +95,9 @@ def test_every_route_needs_the_token_the_host_and_the_origin(folders, servers, k
         if form:
             assert ui.ask("GET", path).status == 405
         admitted = ask(path)
-        # Only resuming fails, because the run's file suspends it.
-        assert admitted.status in ({422} if path.endswith("resume") else {200, 302}), admitted
+        # The run's file suspends it, and the site's request has none of these other steps.
+        unfit = "resume", "change", "roster", "limit", "exempt", "charge", "other-people"
+        assert admitted.status in ({422} if path.endswith(unfit) else {200, 302}), admitted
         if path.endswith(("try", "stop", "allow", "refuse")):
             assert read_files(out) != before
         for answer in (admitted, *refused):

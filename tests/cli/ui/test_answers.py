@@ -26,7 +26,9 @@ UNTIL = "2999-01-31"
 
 
 def a_recipe():
-    spec = recipe.Recipe(name="TextClassification", data={"files": ["a"]}, labels=["heart", "skin"])
+    spec = recipe.Recipe(
+        name="TextClassification", data={"files": ["a.csv"]}, labels=["heart", "skin"]
+    )
     command = recipe.build_command(spec.name)
     return an_offer(BUDGET, command=command, args=spec.build_arguments(None, lora=False))
 
@@ -36,6 +38,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
     for name in ("scripts", "data", "base"):
         (tmp_path / name).mkdir()
     (tmp_path / "scripts/train.py").write_text("print(1)")
+    (tmp_path / "data/a.csv").write_text("id,text,Befund,label\n1,a,b,heart\n")
     out = tmp_path / "out"
     consents = FileConsentStore(out / "consents", scripts=SiteScripts(tmp_path / "scripts", out))
     consents.check(an_offer(), NOW)

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.processes
 def test_a_mistake_stays_beside_its_field_and_a_confirmation_goes_away(tmp_path, reader):
     site, command = OwnedSite(tmp_path / "site"), ["torchrun", "-m", "fedtrain.recipes.sft"]
     site.consents.check(an_offer(command=command, args=["--files=notes.csv"]), NOW)
+    (tmp_path / "notes.csv").write_text("text\nA note\n")
     with serving(f"--out={site.root}") as ui, reader.reading(ui.link) as page:
         page.clock.install()
         data, notice = page.get_by_label("Data folder"), page.locator("#live-notice")

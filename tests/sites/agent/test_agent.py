@@ -146,7 +146,8 @@ def test_nothing_runs_before_consent_and_withdrawn_consent_ends_it(agent: Agent)
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     agent.start(SLEEP="60")
     until(lambda: reason(agent, offer) == "ConsentMissing")
-    assert f"to answer, run `fedtrain consent digits.north --out {agent.out}`" in agent.said
+    assert f"on the web page (`fedtrain ui --out {agent.out}`)" in agent.said
+    assert f"or run `fedtrain consent digits.north --out {agent.out}`" in agent.said
     assert agent.processes == []
     assert not list(agent.out.glob("exchange/*"))
     consent(agent)

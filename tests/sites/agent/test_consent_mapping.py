@@ -298,7 +298,7 @@ def test_the_request_shows_the_labels_and_whose_mapping_it_is(consents) -> None:
     consent(consents, *FLAGS)
     offer = a_recipe(freeze_base=True, multi_label=True, data={"labelMap": {"heart": "b"}})
     said = show_request(consents, offer)
-    assert "it fine-tunes only a head" in said
+    assert "it fine-tunes only a small part" in said
     assert "Columns Befund as text (yours), label or labels or category as label" in said
     assert "4 labels, of which a record may have several: cardiology, skin, a=b, b" in said
     assert "The coordinator reads heart as b. You read Kardio as cardiology, Haut as skin." in said

@@ -98,6 +98,6 @@ def test_a_request_claims_only_what_the_site_knows(site: OwnedSite) -> None:
     site.consents.check(work, NOW)
     said = site.read("waiting")
     assert "It starts from" not in said
-    assert f"built on the base model {BASE.hub}" in said
+    assert f"builds on the existing model {BASE.hub}" in said
     assert "unless it has it already" in said
     assert "without asking you" in said.partition("The exact terms")[0]

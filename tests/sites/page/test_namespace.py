@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from fedoperator.cli.cluster_consents import IDENTITY_SECRET
+from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.cli.commands.site import claim_reader
 from fedoperator.cli.commands.site.page.reader import ClusterReader
 from fedoperator.cli.main import main
@@ -18,6 +20,7 @@ from fedoperator.client.kube import KubeClient
 from fedoperator.client.volumes import download
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import until
+from tests.support.sites.offers import a_consent
 from tests.support.sites.owner_page import OwnedSite, read_text
 
 __all__ = ["agent", "coordinator"]  # fixtures
@@ -73,3 +76,11 @@ async def test_the_page_has_the_claim_or_says_why_not(agent, tmp_path, monkeypat
         assert next(copy.glob("results/*/model.safetensors")).read_bytes() == b""
         assert not reader.read_log().problems
     assert not copy.exists()
+
+
+async def test_a_site_that_has_joined_has_a_default_identity(agent) -> None:
+    server, spec = KubeClient(agent.harness.namespace, agent.admin), a_consent().spec
+    store = ClusterConsentStore(server)
+    assert store.add_identity(spec) == spec
+    server.post(server.core_path("secrets"), {"metadata": {"name": IDENTITY_SECRET}})
+    assert store.add_identity(spec).give.identity.secret_name == IDENTITY_SECRET

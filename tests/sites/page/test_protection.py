@@ -186,8 +186,8 @@ def test_a_large_delta_does_not_make_a_training_look_more_private(site: OwnedSit
     site.command("limit", 8)
     budget = BUDGET | {"delta": 4e-5}
     site.consents.check(offer(budget=budget), NOW)
-    assert "may fail with a probability of 4e-05" in site.read("waiting")
+    assert "may fail with a chance of 1 in 25,000" in site.read("waiting")
     site.send(site.train(site.start(budget=budget)))
     (known,) = FolderReader(site.root).read(is_live=False).ledgers
     assert [one.epsilon for one in known.trainings] == [known.spent]
-    assert "may fail with a probability of 1e-05" in site.read("privacy")
+    assert "may fail with a chance of 1 in 100,000" in site.read("privacy")

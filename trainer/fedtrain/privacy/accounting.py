@@ -28,6 +28,10 @@ ORDERS = (*range(2, 64), *range(64, 256, 8), *range(256, 1025, 64))
 CLIP = 1.0
 """Largest norm of one patient's gradient in a step; longer gradients are scaled down."""
 
+MIN_SHARE = 0.9
+"""A training starts only if the limit leaves this share of its epsilon. With less it would need so
+much more noise than its spec suggests that the coordinator should decide."""
+
 MIN_PATIENTS = 100
 """Fewest patients, by the noisy count, that a privacy budget needs."""
 

@@ -36,10 +36,6 @@ from fedtrain.privacy.shares import Share
 from fedtrain.supervisor import trial_notes
 from fedtrain.supervisor.task_reader import runs_local_only
 
-MIN_SHARE = 0.9
-"""A training starts only if the limit leaves this share of its epsilon. With less it would need so
-much more noise than its spec suggests that the coordinator should decide."""
-
 
 class AttemptBudget:
     """A participant's privacy budget in one attempt; only rank 0 uses it.
@@ -157,7 +153,7 @@ class AttemptBudget:
         for limit in known.limits_for(self._task.uid):
             spent = self._spent_by_others(known)
             least = accounting.whole_budget_event(
-                MIN_SHARE * self._budget.epsilon, self._budget.delta
+                accounting.MIN_SHARE * self._budget.epsilon, self._budget.delta
             )
             if accounting.epsilon([*spent, least], limit.delta) > limit.epsilon:
                 left = _epsilon_left(limit, spent, self._budget.delta)

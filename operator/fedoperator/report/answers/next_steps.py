@@ -124,6 +124,8 @@ def _list_fixes(
         and any("Pending" in one.consents.values() for one in view.trainings)
     ]
     if training.status.phase == "Blocked" and not causes:
+        if training.status.reason == "ConsentMissing":
+            return [Step("The data owners", _ANSWER)]
         return [Step(COORDINATOR, f"must fix the problem {training.status.reason}".rstrip())]
     return _merge(causes)
 

@@ -33,6 +33,11 @@ _ACTIVITIES = {
 _MAX_WARNINGS = 5
 
 
+def is_awaiting_consent(training: Training) -> bool:
+    """Whether the training is blocked only as every training between sites is at first."""
+    return (training.status.phase, training.status.reason) == ("Blocked", "ConsentMissing")
+
+
 def render_badge(training: Training, *, is_active: bool = True) -> Raw:
     status = training.status
     if not is_active and not status.terminal:
@@ -40,6 +45,8 @@ def render_badge(training: Training, *, is_active: bool = True) -> Raw:
     if status.phase == "Succeeded":
         outcome, _ = contributions.split_success(status)
         return widgets.badge(outcome, "good" if outcome == "Succeeded" else "warn")
+    if is_awaiting_consent(training):
+        return widgets.badge("Waiting for consent", "info")
     return widgets.badge(status.phase, _TONES.get(status.phase, "info"))
 
 
@@ -68,6 +75,9 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
         outcome, message = contributions.split_success(status)
         tone = "good" if outcome == "Succeeded" else "warn"
         message = "" if message.endswith((" rounds published", " round published")) else message
+    elif is_awaiting_consent(training):
+        tone = "info"
+        message = "" if message.endswith("has not answered this request") else message
     elif status.reason and message:
         message = f"{status.reason}: {message}"
     todo = [
@@ -115,6 +125,8 @@ def render_activity(figures: ReportData, sites: Sequence[SiteView]) -> Raw:
 
 def _describe(training: Training) -> str:
     status = training.status
+    if is_awaiting_consent(training):
+        return "The training continues once the data owners have allowed it."
     if status.phase != "Succeeded":
         counts = status.participants
         return _ACTIVITIES[status.phase].format(

@@ -4,7 +4,7 @@ from fedoperator.common.formatting import pluralize
 from fedoperator.report import shell, widgets
 from fedoperator.report.forms import Live
 from fedoperator.report.markup import Raw, element, join
-from fedoperator.report.owner import audit, outcomes, privacy, requests, running
+from fedoperator.report.owner import audit, outcomes, privacy, requests, roster, running
 from fedoperator.report.owner.values import SitePage
 from fedoperator.report.widgets import Tone
 
@@ -30,7 +30,7 @@ def render(site: SitePage, live: Live | None = None) -> str:
     bodies = {
         "waiting": requests.render(site, live),
         "running": running.render(site, live),
-        "privacy": privacy.render(site),
+        "privacy": privacy.render(site, live),
         "results": outcomes.render(site),
         "log": audit.render(site, live),
     }
@@ -40,10 +40,11 @@ def render(site: SitePage, live: Live | None = None) -> str:
     title = f"Your data at {site.name}"
     header = [widgets.heading(title, _LEDE), _render_tiles(site), element("div", *notices)]
     copied = f"Its volume was read at {site.copied:%H:%M:%S} UTC." if site.copied else None
+    sections = join(widgets.section(key, _TITLES[key], body) for key, body in bodies.items())
     page = shell.Page(
         title=f"{title} - fedtrain",
         header=join(header),
-        body=join(widgets.section(key, _TITLES[key], body) for key, body in bodies.items()),
+        body=roster.hide_claims(sections, site),
         footer=join([f"From {site.place}, {site.now:%Y-%m-%d %H:%M} UTC.", copied], " "),
         navigation=_TITLES,
         styles=["owner/owner.css"],

@@ -1,11 +1,12 @@
 """The epsilon that the trainings have spent, against the owner's limit."""
 
 from fedoperator.api.consent import DEFAULT_LEDGER
-from fedoperator.report import markup, widgets
+from fedoperator.report import forms, markup, widgets
+from fedoperator.report.forms import Field, Live
 from fedoperator.report.markup import Raw, element, join
 from fedoperator.report.owner import terms
 from fedoperator.report.owner.terms import Finding
-from fedoperator.report.owner.values import Ledger, SitePage, Spending
+from fedoperator.report.owner.values import Ledger, Need, SitePage, Spending
 from fedoperator.report.widgets import Tone
 from fedtrain.contract import format_epsilon
 
@@ -14,19 +15,22 @@ _MEANING = (
     "person: 0 is nothing, smaller is safer, and what is used never comes back. For a sense of "
     "scale, take a guess that a certain person is in your data at all. If it was right 1 time in "
     "100, it can afterwards be right at most about 3 times in 100 at epsilon 1, 17 times at "
-    "epsilon 3, and 97 times at epsilon 8. For a guess at the values of somebody who is known to "
-    "be in your data, such as a diagnosis, epsilon about doubles."
+    "epsilon 3, and 97 times at epsilon 8, which therefore promises little. For a guess at the "
+    "values of somebody who is known to be in your data, such as a diagnosis, epsilon about "
+    "doubles."
 )
 _SCOPE = (
     "Epsilon covers only trainings with noise, and relies on knowing which records belong to the "
     "same person. The total grows with each training, but usually by less than that training's "
     "own epsilon."
 )
+_LABEL = "Your privacy limit (epsilon)"
+_LIMIT = "It caps all trainings together, and holds back those without noise."
 _UNBOUNDED = "It has worked on your data without noise, so no epsilon limits what it reveals."
 
 
-def render(site: SitePage) -> Raw:
-    cards = [_render_ledger(ledger, len(site.ledgers) > 1) for ledger in site.ledgers]
+def render(site: SitePage, live: Live | None = None) -> Raw:
+    cards = [_render_ledger(ledger, len(site.ledgers) > 1, live) for ledger in site.ledgers]
     if not cards:
         cards = [element("p", "There is no privacy ledger to show.", class_="empty")]
     if site.log is not None and site.log.unlogged:
@@ -54,7 +58,31 @@ def choose_tone(ledger: Ledger) -> Tone:
     return "warn" if ledger.spent >= 0.9 * ledger.limit else "info"
 
 
-def _render_ledger(ledger: Ledger, is_named: bool) -> Raw:
+def list_need_fields(need: Need | None) -> list[Field]:
+    """The question about the limit in a request. Only the owner types a higher limit."""
+    if need is None:
+        return []
+    hint = f"At {need.epsilon:g}, {terms.explain_epsilon(need.epsilon)}."
+    if need.limit is None:
+        hint = f"{_LIMIT} This one needs {need.epsilon:g}, and you can raise it later. {hint}"
+        field = Field(name="limit", label=_LABEL, hint=hint, value=f"{need.epsilon:g}")
+    else:
+        hint = f"It is {need.limit:g}, and must rise to {need.epsilon:g} for this training. {hint}"
+        field = Field(name="limit", label=_LABEL, hint=hint)
+        if need.epsilon <= need.limit:
+            field = Field(name="limit", label=_LABEL, hint=_LIMIT, value=f"{need.limit:.15g}")
+    return forms.list_limit_fields(field, need.ledger, need.delta, need.epsilon)
+
+
+def _render_limit(ledger: Ledger, live: Live) -> Raw:
+    field = Field(name="limit", label="New limit (epsilon)", hint=_LIMIT)
+    fields = forms.list_limit_fields(field, ledger.name, ledger.delta)
+    title = "Change your limit" if ledger.is_own_limit else "Set a limit"
+    form = forms.render_limit(live, ledger.name, fields)
+    return markup.collapsible(title, form, key=f"ledger-{ledger.name}-limit")
+
+
+def _render_ledger(ledger: Ledger, is_named: bool, live: Live | None) -> Raw:
     group = "Everybody else" if ledger.name == DEFAULT_LEDGER else f"The group {ledger.name}"
     key, total = f"ledger-{ledger.name}", describe_total(ledger)
     title = f"{group}: {total}" if is_named else total
@@ -78,6 +106,7 @@ def _render_ledger(ledger: Ledger, is_named: bool) -> Raw:
         ledger.limit and widgets.bar(ledger.spent, ledger.limit, total, choose_tone(ledger)),
         markup.note(limit),
         *(_render_spending(one, ledger.limit) for one in ledger.trainings),
+        _render_limit(ledger, live) if live else None,
         markup.collapsible("Details from the ledger", ledger.summary, key=f"{key}-summary"),
         key=key,
     )

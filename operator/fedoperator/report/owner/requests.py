@@ -3,14 +3,16 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from fedoperator.common.formatting import join_names
+from fedoperator.common.formatting import join_names, truncate
 from fedoperator.report import forms, markup, widgets
 from fedoperator.report.forms import Live
 from fedoperator.report.markup import Cell, Code, Raw, element, join
-from fedoperator.report.owner import privacy, terms
+from fedoperator.report.owner import privacy, roster, terms
 from fedoperator.report.owner.values import Change, Request, Row, SitePage, Trial
 from fedoperator.report.widgets import Tone, paragraph
+from fedoperator.verdicts import guarantee
 
+_USUAL_DELTA = 1e-5
 _TRUST = "This relies on an honest program, because fedtrain cannot see all that a program does."
 _SETTINGS = (
     "The coordinator can change the values of its parameters, such as the number of epochs, "
@@ -21,6 +23,7 @@ _TRIALS: dict[str, tuple[str, Tone]] = {
     "Passed": ("The trial has passed: the program runs on your data.", "good"),
     "Failed": ("The trial has failed.", "bad"),
     "Stopped": ("The trial was stopped before it could show anything.", "warn"),
+    "Edited": ("The last trial passed with other settings, so try these too.", "warn"),
     "Outdated": (
         "The last trial was of an earlier request, so it says nothing about this.",
         "plain",
@@ -41,29 +44,123 @@ def render(site: SitePage, live: Live | None) -> Raw:
 
 
 def _render_request(site: SitePage, request: Request, live: Live | None) -> Raw:
-    name, (training, _, participant) = request.form.name, request.form.name.partition(".")
-    address = request.context.coordinator
-    who = join(["The coordinator at ", Code(address)]) if address else "The coordinator"
+    name, is_refused = request.form.name, request.answer == "refused"
+    title = [
+        terms.name_training(name.partition(".")[0], request.allow.training),
+        widgets.badge(request.answer.capitalize(), "plain" if is_refused else "warn"),
+        *_list_alerts(request),
+        element("a", "Answer below", href=f"#steps-{name}", class_="next") if live else None,
+    ]
     facts = [
-        ("Who asks", join([who, f". Your site would take part as {participant}."])),
         ("What would run", _describe_program(request)),
         ("On which data", _describe_data(request)),
         ("What would leave", _describe_outputs(request)),
         ("How it is protected", _describe_protection(site, request)),
     ]
-    is_refused = request.answer == "refused"
-    state = widgets.badge(request.answer.capitalize(), "plain" if is_refused else "warn")
-    return widgets.card(
-        join([terms.name_training(training, request.allow.training), state]),
-        _render_obstacles(request.obstacles),
+    details = "What would run, and how your data is protected"
+    card = roster.render(request.roster, name, live) if request.roster else None
+    is_alarming = request.roster is not None and bool(request.roster.refusal)
+    steps = [
+        None if is_alarming else card,
+        _render_missing(request, live),
+        _render_obstacles(request, live),
         _render_changes(request),
-        widgets.facts(facts),
+    ]
+    return widgets.card(
+        join(title),
+        card if is_alarming else None,
+        element("div", _render_overview(request), class_="overview", id=f"overview-{name}"),
+        element("div", *steps, id=f"steps-{name}"),
+        # Only a recipe is described well enough by the answers above.
+        markup.collapsible(
+            details, widgets.facts(facts), key=f"details-{name}", is_open=not request.is_recipe
+        ),
         markup.collapsible("The exact terms", _render_rows(request.rows), key=f"terms-{name}"),
-        _render_trial(request.trial, name, live) if request.trial else None,
+        element("h4", "Choose your data, try it, and decide") if live else None,
         markup.note(request.kept),
-        forms.render_answer(live, request.form) if live else None,
+        _render_form(request, live) if live else None,
+        _render_trial(request.trial, name, live) if request.trial else None,
         tone="plain" if is_refused else "warn",
         key=f"request-{name}",
+    )
+
+
+def _list_alerts(request: Request) -> list[Raw]:
+    alerts: list[tuple[object, str, Tone]] = [
+        (any(change.is_weaker for change in request.changes), "Less protection", "bad"),
+        (request.roster and request.roster.changes, "The roster has changed", "warn"),
+        (request.need and request.need.is_higher, "Needs a higher limit", "warn"),
+    ]
+    return [widgets.badge(text, tone) for applies, text, tone in alerts if applies]
+
+
+def _render_overview(request: Request) -> Raw:
+    answers, address = request.answers, request.context.coordinator
+    where = f" at {truncate(address, 60)}" if address else ""
+    own = request.form.name.partition(".")[2]
+    who = f"The coordinator{where} leads the training, and calls your site {own}."
+    return widgets.facts(
+        [
+            ("Who asks", join([paragraph(answers.contact), markup.note(who)])),
+            ("Why", answers.purpose),
+            ("With whom", answers.members),
+            ("Which columns", answers.columns),
+            ("What leaves", _summarize_outputs(request)),
+            ("What you get", answers.result),
+        ]
+    )
+
+
+def _summarize_outputs(request: Request) -> Raw:
+    allow, budget = request.allow, request.allow.budget
+    what, risk = "What the model learns from your records, ", ""
+    if allow.only_evaluates:
+        what = "No result." if budget else "Test scores, and the number of your records."
+    elif budget is None:
+        what += "with scores and counts."
+        risk = "Without noise, records can sometimes be rebuilt from that."
+    else:
+        is_shared = allow.shared_noise is not None
+        what += "" if is_shared else "and the number of people, "
+        what += "blurred by random noise."
+        trust = " and with honest partners" if is_shared else ""
+        scale = f"At this privacy level (epsilon {budget.epsilon:.15g}){trust}, "
+        scale += f"{terms.explain_epsilon(budget.epsilon)}."
+        if budget.delta > _USUAL_DELTA:
+            scale += f" That bound {terms.explain_delta(budget.delta)}."
+        caveats = guarantee.judge_request(allow, request.context).explain()
+        risk = " ".join([*(caveats or [scale]), guarantee.explain_overlap(shares_noise=is_shared)])
+    what += f" The records stay here{'' if request.is_recipe else ' if the program is honest'}."
+    findings = terms.judge_request(allow, request.context)
+    if _find_rows(request, "Network"):
+        findings.append(terms.label_network(request.context.network))
+    badges = [one.badge for one in findings if one.tone in ("warn", "bad")]
+    return join([paragraph(join([what, *badges], " ")), markup.note(risk)])
+
+
+def _render_form(request: Request, live: Live) -> Raw:
+    limit = [] if request.missing else privacy.list_need_fields(request.need)
+    form = replace(request.form, fields=[*request.form.fields, *limit])
+    has_passed = request.trial is not None and request.trial.state == "Passed"
+    return forms.render_answer(live, form, has_passed=has_passed)
+
+
+def _render_missing(request: Request, live: Live | None) -> Raw | None:
+    if (missing := request.missing) is None:
+        return None
+    name, fields = request.form.name, privacy.list_need_fields(request.need)
+    text = (
+        f"Your site took part in {missing.name}, at up to epsilon {missing.epsilon:g}, but its "
+        "record of used privacy (the ledger) lacks that training. Unless you can restore the "
+        "ledger from a backup, count the training in full, so that your limit still protects the "
+        "people who were in it."
+    )
+    return widgets.notice(
+        element("h4", "Account for an earlier training"),
+        paragraph(text),
+        forms.render_settle(live, name, missing.uid, fields) if live else None,
+        tone="warn",
+        key=f"missing-{name}",
     )
 
 
@@ -95,7 +192,7 @@ def _describe_program(request: Request) -> Raw:
         what.append(" Have someone you trust read it.")
     base = None
     if allow.base:
-        base = paragraph("It is built on the base model ", Code(allow.base.hub), ".")
+        base = paragraph("It builds on the existing model ", Code(allow.base.hub), ".")
     plan = f"The coordinator plans {rounds:,} rounds, and may add more." if rounds else ""
     if allow.shared_noise is not None:
         plan = f"It runs for at most {allow.shared_noise.rounds:,} rounds."
@@ -111,8 +208,8 @@ def _describe_data(request: Request) -> Raw:
     data = " ".join(_find_rows(request, "Data"))
     is_missing = data.startswith(("none;", "no folder"))
     lines = ["You have not chosen any yet." if is_missing else data]
-    if request.tried:
-        lines = [f"{request.tried}, as in your last trial. You have not allowed it yet."]
+    if request.is_unsaved:
+        lines.append("You have chosen these settings, but not allowed them yet.")
     for label in ("Files", "Person"):
         lines += [f"{label}: {text}" for text in _find_rows(request, label)]
     return join(map(paragraph, lines))
@@ -150,16 +247,20 @@ def _end(text: str) -> str:
     return text if text.endswith(".") else f"{text}."
 
 
-def _render_obstacles(obstacles: Sequence[str]) -> Raw | None:
-    if not obstacles:
+def _render_obstacles(request: Request, live: Live | None) -> Raw | None:
+    if not request.obstacles:
         return None
-    title = paragraph(element("strong", "This training cannot start as it is:"))
-    return widgets.notice(title, widgets.bullets(map(widgets.prose, obstacles)), tone="warn")
+    return widgets.notice(
+        paragraph(element("strong", "This training cannot start as it is:")),
+        widgets.bullets(map(widgets.prose, request.obstacles)),
+        forms.render_exempt(live, request.form) if live and request.needs_exemption else None,
+        tone="warn",
+    )
 
 
-def _render_changes(request: Request) -> Raw:
+def _render_changes(request: Request) -> Raw | None:
     if not request.comparison:
-        return markup.note("There is no earlier consent to compare this request with.")
+        return None
     is_weaker = any(change.is_weaker for change in request.changes)
     return widgets.notice(
         paragraph(element("strong", request.comparison)),

@@ -45,6 +45,7 @@ def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw
         _render_tasks(running.progress) if running.progress else None,
         widgets.facts(facts),
         _render_failures(running, live),
+        forms.render_change(live, running.form) if live else None,
         forms.render_withdraw(live, running.form) if live else None,
         tone="info",
         key=f"running-{running.form.name}",

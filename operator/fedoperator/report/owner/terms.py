@@ -1,5 +1,6 @@
 """Says how a request would protect the data, and how a finished training has protected it."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -39,7 +40,15 @@ class Finding:
 
 
 def explain_delta(delta: float) -> str:
-    return f"may fail with a probability of {delta:.15g} (delta)"
+    if delta > 0.01:
+        return f"may fail with a chance of {100 * delta:.15g}%"
+    return f"may fail with a chance of 1 in {math.floor(round(1 / max(delta, 1e-15), 3)):,}"
+
+
+def explain_epsilon(epsilon: float) -> str:
+    """What epsilon can make of a guess with a prior of 1%, by Bayes' rule."""
+    percent = 100 / (1 + 99 * math.exp(-epsilon))
+    return f"a 1% suspicion that somebody is in your data can grow to about {percent:.0f}% at most"
 
 
 def name_training(name: str, uid: str) -> Raw:
@@ -90,6 +99,13 @@ def _judge_roster(allow: Permissions, context: RequestContext) -> Finding:
     if context.key_holders is not None and not context.key_holders:
         return Finding("Not sealed", "warn", f"{_SEEN} They are signed, which shows who sent them.")
     trust = guarantee.judge_sealing(context.key_holders or (), context.exposure, context.minimum)
+    if context.proposed_roster and not context.is_roster_read:
+        text = "The roster says who can open your updates, and you have not accepted it yet."
+        return Finding(
+            "Members not confirmed yet",
+            "warn",
+            f"{text} {trust.explain()}" if context.key_holders else text,
+        )
     if context.key_holders is None or not context.is_roster_read:
         claim = "may be" if context.key_holders is None else "are, the coordinator says,"
         text = (

@@ -11,6 +11,7 @@ from fedoperator.report.forms import RequestForm
 from fedoperator.verdicts.guarantee import Guarantee
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
+from fedtrain.contract.spending import PrivateTraining
 
 Row = tuple[str, str]
 """A label and a text. A row with an empty label continues the one above."""
@@ -31,7 +32,8 @@ class Trial:
     """The last trial of a request.
 
     Args:
-        state: Running, Passed, Failed or Stopped, or Outdated if the request has changed since.
+        state: Running, Passed, Failed or Stopped; Outdated if the request has changed since, or
+            Edited if the owner's settings have.
         when: Its time and data, if the log is known.
         message: What it is doing or why it has failed. Like `quotes`, it may quote a record.
     """
@@ -41,6 +43,43 @@ class Trial:
     findings: Sequence[Row] = ()
     message: str = ""
     quotes: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answers:
+    """The sentences of a request's first screen; see `Overview`."""
+
+    contact: str
+    purpose: str
+    members: str
+    columns: str
+    result: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Roster:
+    """A proposed roster that the site has not accepted. A refused one has no fingerprint."""
+
+    refusal: str = ""
+    fingerprint: str = ""
+    name: str = ""
+    others: Sequence[str] = ()
+    terms: Sequence[str] = ()
+    changes: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Need:
+    """The `epsilon` that a ledger must allow for a request, and its present `limit`."""
+
+    ledger: str
+    epsilon: float
+    delta: float
+    limit: float | None
+
+    @property
+    def is_higher(self) -> bool:
+        return self.limit is not None and self.epsilon > self.limit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +95,10 @@ class Request:
         obstacles: Why the training cannot run even with consent.
         comparison: The headline of the `changes`, or nothing for a first request.
         kept: Which settings come from an earlier consent.
-        tried: The data of the last trial, if the form offers it because none is chosen.
+        is_unsaved: Whether the settings are those of a trial or of the form, not of a consent.
+        need: The limit, if the owner has yet to set or raise it.
+        missing: An earlier training that the ledger lacks.
+        needs_exemption: Whether the limit holds it back because it has no budget.
     """
 
     form: RequestForm
@@ -71,7 +113,12 @@ class Request:
     comparison: str = ""
     changes: Sequence[Change] = ()
     kept: str = ""
-    tried: str = ""
+    answers: Answers
+    is_unsaved: bool = False
+    roster: Roster | None = None
+    need: Need | None = None
+    missing: PrivateTraining | None = None
+    needs_exemption: bool = False
     trial: Trial | None = None
 
 

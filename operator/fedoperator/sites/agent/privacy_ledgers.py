@@ -7,8 +7,9 @@ because the library is part of the training's image, and sees only a copy of the
 """
 
 import json
+import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from fedoperator.api.consent import DEFAULT_LEDGER, LEDGERS_LIMIT, SiteSettings
 from fedoperator.protocol.offers import Offer
@@ -36,11 +37,16 @@ from fedtrain.contract import (
     is_only_acknowledged,
     read_global_history,
 )
-from fedtrain.contract.spending import read_spending
+from fedtrain.contract.spending import PrivateTraining, read_spending
 from fedtrain.privacy import gaps, ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 
 _LACKS_TRAININGS = "the site's privacy ledger lacks earlier trainings"
+NO_BUDGET = "the data owner has set a privacy limit, and the task has no privacy budget"
+_CHARGE = re.compile(
+    r"`fedtrain privacy charge (\S+) --participant (\S+) --name (\S+) "
+    r"--epsilon ([-+.e\d]+) --delta ([-+.e\d]+)( --shared-noise)? --folder "
+)
 _NOT_COMPARED = "No work starts, because a ledger or the audit log cannot be read."
 _TEXT_LIMIT = 2**28
 
@@ -103,7 +109,7 @@ def check_start(
         ]
     if not _has_budget(offer) and not known.allows_unbounded(offer.task.uid):
         return [
-            "the data owner has set a privacy limit, and the task has no privacy budget",
+            NO_BUDGET,
             f"to allow it, run `fedtrain privacy allow {offer.task.uid} --folder {path}`",
         ]
     if uncounted and known.owner_limits:
@@ -149,6 +155,23 @@ def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[str
     except (LedgerError, OSError) as error:
         return ["the site cannot read its privacy ledger", str(error)[:2000]]
     return [_LACKS_TRAININGS, found[0][:2000]] if found else []
+
+
+def read_missing(refusals: Sequence[str]) -> tuple[PrivateTraining, str] | None:
+    """The training and participant that `check_start` has asked the owner to charge, according to
+    a consent's status. Other refusals may quote the coordinator, so they are not searched."""
+    if list(refusals[-2:-1]) != [_LACKS_TRAININGS] or not (found := _CHARGE.search(refusals[-1])):
+        return None
+    uid, participant, name, epsilon, delta, shared = found.groups()
+    training = PrivateTraining(
+        name=name,
+        uid=uid,
+        epsilon=float(epsilon),
+        delta=float(delta),
+        shares_noise=bool(shared),
+        accepted={},
+    )
+    return training, participant
 
 
 def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:

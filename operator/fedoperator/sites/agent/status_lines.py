@@ -7,6 +7,7 @@ from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
+from fedoperator.sites.consent_check import consent_name
 from fedtrain.contract import Role
 
 _ACTIVITIES = {
@@ -41,7 +42,9 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
         return f"{title} is not taking part: the data owner has refused the training"
     if state.violations and step.action in (Action.ASK, Action.END):
         why = "; ".join(state.violations[:_MAX_VIOLATIONS])
-        return f"{title} is waiting for consent: {why}; to answer, run `{command}`"
+        flags = command.partition(consent_name(offer))[2]
+        how = f"answer on the web page (`fedtrain ui{flags}`), or run `{command}`"
+        return f"{title} is waiting for consent: {why}; {how}"
     if workload is None and state.unmet:
         return f"{title} cannot start: {'; '.join(state.unmet)}"
     if step.action is Action.START and state.problem and state.problem.reason in _START_REASONS:

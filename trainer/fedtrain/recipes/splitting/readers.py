@@ -31,6 +31,12 @@ class Content:
     answer: str = ""
 
 
+class ColumnMissingError(DataError):
+    """A file lacks a column, and most likely has the columns `names`."""
+
+    names: Sequence[str] = ()
+
+
 class _NamingColumns(Columns):
     """Remembers the likeliest header, so that an error can say which columns a file has."""
 
@@ -48,7 +54,11 @@ class _NamingColumns(Columns):
     def missing_error(self, location: Location) -> DataError:
         names = ", ".join(repr(name[:40]) for name in self._header[1][:20])
         found = f", but found {names}" if names else ""
-        return DataError("ColumnMissing", f"{location}: expected {self.describe()}{found}")
+        error = ColumnMissingError(
+            "ColumnMissing", f"{location}: expected {self.describe()}{found}"
+        )
+        error.names = self._header[1]
+        return error
 
 
 class Reader(ABC):
@@ -84,7 +94,9 @@ class Reader(ABC):
         return type(self)(options, self.labels, multi_label=self.multi_label)
 
     def _make_columns(self) -> Columns:
-        return _NamingColumns(self.options.columns, self._shapes, self._flatten)
+        return _NamingColumns(
+            self.options.columns, self._shapes, self._flatten, self.options.context
+        )
 
     def list_records(self, path: Path, notes: list[str]) -> Iterator[Record]:
         """The records of a file. Raises DataError where a training would fail."""

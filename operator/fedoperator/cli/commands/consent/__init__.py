@@ -95,7 +95,8 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--identity",
         metavar="SECRET",
-        help="Secret with the participant's identity; required if the training has a roster",
+        help="Secret with the participant's identity, for a training with a roster (default: the "
+        "one that `fedtrain site join` has written)",
     )
     person = parser.add_mutually_exclusive_group()
     person.add_argument(
@@ -153,11 +154,10 @@ def run(options: argparse.Namespace) -> int:
         last = earlier.find(consent, filter(None, consents.read_all().values()))
         proposed = prompt.propose_spec(consent, last, until)
         wanted = choices.apply(consent, proposed, read_choices(options), on_cluster=on_cluster)
-        shown = (
-            consent
-            if isinstance(consents, FileConsentStore)
-            else consents.add_roster(consent, wanted)
-        )
+        shown = consent
+        if not isinstance(consents, FileConsentStore):
+            wanted = consents.add_identity(wanted)
+            shown = consents.add_roster(consent, wanted)
         try:
             agreed = prompt.ask(
                 shown,

@@ -5,7 +5,9 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from fedoperator.api.consent import PLURAL, ConsentSpec
+from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.cli import cluster_consents
+from fedoperator.cli.cluster_consents import IDENTITY_SECRET
 from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.common.errors import UsageError
@@ -23,16 +25,16 @@ class ClusterConsentStore:
     site = "this cluster"
 
     def __init__(self, server: KubeClient) -> None:
-        self._server = server
+        self.server = server
         self._document: Document = {}
         self.flags = f"-n {server.namespace}"
 
     def read(self, name: str) -> Consent:
         """Raises UsageError if the FederatedConsent is missing or invalid."""
-        path, namespace = self._server.resource_path(PLURAL), self._server.namespace
-        found = self._server.read(f"{path}/{name}")
+        path, namespace = self.server.resource_path(PLURAL), self.server.namespace
+        found = self.server.read(f"{path}/{name}")
         if found is None:
-            known = ", ".join(one["metadata"]["name"] for one in self._server.list(path))
+            known = ", ".join(one["metadata"]["name"] for one in self.server.list(path))
             raise UsageError(
                 f"namespace {namespace} has no request {name!r}; "
                 f"its requests: {known or consent_check.NO_REQUESTS}"
@@ -44,7 +46,7 @@ class ClusterConsentStore:
         return read
 
     def read_all(self) -> dict[str, Consent | None]:
-        return cluster_consents.read_all(self._server)
+        return cluster_consents.read_all(self.server)
 
     def add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
         """The consent as a request shows it, with the facts from the roster in the identity's
@@ -53,14 +55,26 @@ class ClusterConsentStore:
         if (identity := spec.give.identity) is None:
             has_roster = spec.allow is not None and spec.allow.roster is not None
             return roster_check.with_roster(consent, b"") if has_roster else consent
+        if (secret := self._read_secret(identity.secret_name)) is None:
+            return consent
+        text = base64.b64decode(secret.get("data", {}).get(ROSTER_FILE, ""))
+        return roster_check.with_roster(consent, text)
+
+    def add_identity(self, spec: ConsentSpec) -> ConsentSpec:
+        """`spec` with the identity from `fedtrain site join`, unless it names another."""
+        if spec.give.identity is not None or not self._read_secret(IDENTITY_SECRET):
+            return spec
+        identity = PartyIdentity(secret_name=IDENTITY_SECRET)
+        return spec.replace(give=spec.give.replace(identity=identity))
+
+    def _read_secret(self, name: str) -> Document | None:
+        """A Secret, which is empty if it is missing, or None if the owner may not read it."""
         try:
-            secret = self._server.read(self._server.core_path("secrets", identity.secret_name))
+            return self.server.read(self.server.core_path("secrets", name)) or {}
         except ApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-            return consent
-        text = base64.b64decode((secret or {}).get("data", {}).get(ROSTER_FILE, ""))
-        return roster_check.with_roster(consent, text)
+            return None
 
     def save(self, name: str, spec: ConsentSpec) -> None:
         """Answer the consent last returned by `read`, then update the allowlist. Raises UsageError
@@ -68,9 +82,9 @@ class ClusterConsentStore:
         answered = replace(Consent(name=name), spec=spec).to_object()
         self._replace_spec(answered["spec"], is_refusal=spec.refuse is not None)
         try:
-            sync.update(self._server)
+            sync.update(self.server)
         except ApiError as error:
-            remedy = f"run `fedtrain allowlist -n {self._server.namespace}`"
+            remedy = f"run `fedtrain allowlist -n {self.server.namespace}`"
             raise UsageError(
                 f"the answer is saved, but the allowlist is not updated ({error}); {remedy}"
             ) from error
@@ -78,14 +92,14 @@ class ClusterConsentStore:
     def _replace_spec(self, spec: Document, *, is_refusal: bool) -> None:
         """The agent counts every task in the status, so a conflict alone voids no answer."""
         document = self._document
-        path = self._server.resource_path(PLURAL, document["metadata"]["name"])
+        path = self.server.resource_path(PLURAL, document["metadata"]["name"])
         seen = _select_terms(document, is_refusal=is_refusal)
         for tries_left in reversed(range(_TRIES)):
             try:
-                self._server.replace({**document, "spec": spec}, PLURAL)
+                self.server.replace({**document, "spec": spec}, PLURAL)
             except ApiError as error:
                 may_retry = error.status == HTTPStatus.CONFLICT and tries_left
-                latest = self._server.read(path) if may_retry else None
+                latest = self.server.read(path) if may_retry else None
                 if latest is None or _select_terms(latest, is_refusal=is_refusal) != seen:
                     raise
                 document = latest

@@ -10,6 +10,7 @@ import json
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
+from typing import Any
 
 from fedoperator.api.consent import (
     DEFAULT_LEDGER,
@@ -19,7 +20,7 @@ from fedoperator.api.consent import (
     SiteSettings,
 )
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.consent import choices
+from fedoperator.cli.commands.consent import choices, data_files
 from fedoperator.common.errors import UsageError
 from fedoperator.report.forms import Field, RequestForm
 from fedoperator.sites.agent.consent import earlier, person, prompt, recipe_text
@@ -27,10 +28,20 @@ from fedoperator.sites.consent_check import Consent
 from fedoperator.sites.recipe_command import RecipeCommand
 from fedtrain.contract import DATA_ENV
 
-EXPIRY = "until"
+EXPIRY, SHARE = "until", "share"
 
-_COLUMN = "column-"
+COLUMN = "column-"
 _LIVE_LOSS = "live-loss"
+_ROSTER_FACTS = (
+    "site_roster",
+    "proposed_roster",
+    "identity_folder",
+    "is_roster_read",
+    "members",
+    "key_holders",
+    "minimum",
+    "colluders",
+)
 _RESOURCES = ("data", "base", "scratch", "identity", "ledger")
 
 
@@ -52,16 +63,24 @@ class FieldError(UsageError):
         self.field = field
 
 
-def build(consent: Consent, others: Iterable[Consent] = (), *, on_cluster: bool) -> RequestForm:
+def build(
+    consent: Consent,
+    others: Iterable[Consent] = (),
+    *,
+    on_cluster: bool,
+    give: SiteSettings | None = None,
+) -> RequestForm:
     """The form for a consent, from the same objects that the page describes.
 
     Args:
         others: The site's valid consents, from which a new training takes its settings.
+        give: What the fields start with instead, such as the settings of a trial.
     """
     if consent.status.asked is None:
         return RequestForm(name=consent.name, training="", shown="")
     until = datetime.now(UTC) + prompt.DEFAULT_VALIDITY
     spec, shown = _propose(consent, others, until)
+    spec = spec.replace(give=give or spec.give)
     expiry = Field(
         name=EXPIRY,
         label="Allow until",
@@ -69,11 +88,17 @@ def build(consent: Consent, others: Iterable[Consent] = (), *, on_cluster: bool)
         value=f"{until:%Y-%m-%d}",
         kind="date",
     )
+    share = Field(
+        name=SHARE,
+        label="Tell the coordinator whether the trial passes",
+        hint="It learns nothing else of the outcome.",
+        kind="checkbox",
+    )
     return RequestForm(
         name=consent.name,
         training=consent.status.asked.training,
         shown=shown,
-        fields=(*_list_fields(consent, spec, on_cluster), expiry),
+        fields=(*_list_fields(consent, spec, on_cluster), expiry, share),
         is_trying=consent.spec.check is not None,
     )
 
@@ -102,7 +127,7 @@ def read(
     for name in () if on_cluster else ("data", "base"):
         if (path := given[name]) and path.startswith("~/"):  # as a shell would
             given[name] = os.path.expanduser(path)
-    is_remapped = any(name in ("labels", "encoding") or name.startswith(_COLUMN) for name in edited)
+    is_remapped = any(name in ("labels", "encoding") or name.startswith(COLUMN) for name in edited)
     mapped = now if is_remapped else {}
     chosen = choices.Choices(
         data=given["data"],
@@ -113,9 +138,9 @@ def read(
         person_column=edited.get("person") or None,
         one_record_per_person=bool(edited.get("one-each")),
         columns=[
-            f"{name.removeprefix(_COLUMN)}={line}"
+            f"{name.removeprefix(COLUMN)}={line}"
             for name, text in mapped.items()
-            if name.startswith(_COLUMN)
+            if name.startswith(COLUMN)
             for line in _split_lines(text)
         ],
         labels=_split_lines(mapped.get("labels", "")),
@@ -154,7 +179,11 @@ def _propose(
     """The spec that the page describes, and a digest of all that it says about the request."""
     last, status = earlier.find(consent, others), consent.status
     spec = earlier.propose_spec(consent, last, until)
-    volatile = {"context": {"network": {"time", "message"}}}  # each trial repeats that check
+    ignored: dict[str, Any] = {"network": {"time", "message"}}  # each trial repeats that check
+    if status.asked is not None and status.asked.roster is not None:
+        # Accepting the roster changes these, and the request's fingerprint stands for them.
+        ignored |= dict.fromkeys(_ROSTER_FACTS, True)
+    volatile = {"context": ignored}
     parts = [
         consent.name,
         status.model_dump(mode="json", include={"asked", "context", "resident"}, exclude=volatile),
@@ -178,6 +207,8 @@ def _list_fields(consent: Consent, spec: ConsentSpec, on_cluster: bool) -> Itera
     where = (
         "The name of a PersistentVolumeClaim" if on_cluster else "Its path on the site's machine"
     )
+    if command is not None and (patterns := data_files.list_patterns(command)):
+        where += f". It must hold {data_files.describe_patterns(patterns)}"
     yield Field(name="data", label=f"Data {place}", hint=f"{where}.", value=data or "")
     base = give.base and give.base.claim_name if on_cluster else give.base_folder
     yield Field(
@@ -252,6 +283,7 @@ def _list_recipe_fields(
         value="on" if give.person and give.person.one_record_each else "",
         kind="checkbox",
         is_folded=is_folded,
+        is_alternative=True,
     )
     own = give.columns.list_pairs() if give.columns else []
     for role in command.info.roles:
@@ -259,7 +291,7 @@ def _list_recipe_fields(
             continue
         names = "\n".join(name for other, name in own if other == role)
         yield Field(
-            name=_COLUMN + role,
+            name=COLUMN + role,
             label=f"Your column for “{role}”",
             hint="One name on each line." if role == "context" else "If it has another name.",
             value=names,

@@ -8,6 +8,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 from fedoperator.api.base import NAME_PATTERN, UID_PATTERN
 from fedoperator.cli import parsing, table
@@ -65,7 +66,7 @@ def add_parser(commands: parsing.Commands) -> None:
     show = parsing.add_command(
         subcommands, "show", help="show the budget spent so far", description=SHOW
     )
-    show.add_argument("folder", metavar="FOLDER", type=Path, help="ledger directory")
+    _add_place(show, "folder", nargs="?")
     parsing.add_output_flag(show)
     show.set_defaults(act=functools.partial(_dispatch, "show", _show))
 
@@ -73,7 +74,7 @@ def add_parser(commands: parsing.Commands) -> None:
         subcommands, "limit", help="limit epsilon across all trainings", description=LIMIT
     )
     limit.add_argument(
-        "epsilon", metavar="EPSILON", type=float, help="maximum epsilon per person, e.g. 8"
+        "epsilon", metavar="EPSILON", type=float, help="maximum epsilon per person, e.g. 3"
     )
     limit.add_argument(
         "--delta", metavar="D", type=float, default=1e-5, help="delta for the limit (default: 1e-5)"
@@ -114,9 +115,7 @@ def add_parser(commands: parsing.Commands) -> None:
     for parser in (allow, recover, *answers):
         parser.add_argument("uid", metavar="UID", type=_uid, help="the training's UID")
     for parser in (limit, allow, noise, recover, *answers):
-        parser.add_argument(
-            "--folder", metavar="FOLDER", type=Path, required=True, help="ledger directory"
-        )
+        _add_place(parser, "--folder")
     limit.add_argument(
         "--claim",
         action="store_true",
@@ -125,6 +124,24 @@ def add_parser(commands: parsing.Commands) -> None:
     for parser in (show, limit, allow, recover, *answers):
         parsing.add_image_flag(parser)
         parsing.add_cluster_flags(parser)
+
+
+def _add_place(parser: argparse.ArgumentParser, name: str, **how: Any) -> None:
+    place = parser.add_mutually_exclusive_group(required=True)
+    place.add_argument(name, metavar="FOLDER", type=Path, help="ledger directory", **how)
+    place.add_argument(
+        "--out", metavar="DIR", type=Path, help="agent directory of a site, for its default ledger"
+    )
+
+
+def _resolve_folder(options: argparse.Namespace) -> Path:
+    if options.out is None:
+        return Path(options.folder)
+    folder = location.Location(options.out).old_folder
+    if ledger_check.find_site_ledger(folder) is None:
+        remedy = "start `fedtrain site run` there once, or name a ledger as FOLDER"
+        raise UsageError(f"--out {options.out} is not the directory of an agent; {remedy}")
+    return folder
 
 
 def _add_answers(commands: parsing.Commands) -> list[argparse.ArgumentParser]:
@@ -169,6 +186,7 @@ def _dispatch(
     verb: str, act: Callable[[argparse.Namespace], int], options: argparse.Namespace
 ) -> int:
     """Run a command on this machine, or in a pod if FOLDER is pvc/NAME and no directory."""
+    options.folder = _resolve_folder(options)
     claim = re.fullmatch(r"pvc/([a-z0-9][-.a-z0-9]*)", options.folder.as_posix())
     if claim is None or os.path.isdir(options.folder):
         if options.namespace or options.context or options.kubeconfig or options.image:
@@ -250,6 +268,7 @@ def _allow(options: argparse.Namespace) -> int:
 
 
 def _choose_old_noise(options: argparse.Namespace) -> int:
+    options.folder = _resolve_folder(options)
     with _as_usage_errors():
         folder = ledger_check.resolve_existing(options.folder)
         site = ledger_check.find_site_ledger(options.folder)

@@ -11,6 +11,7 @@ from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
 from fedoperator.cli.commands import consent as consent_command
 from fedoperator.cli.commands.consent import choices
 from fedoperator.cli.commands.consent.answer import Store
+from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.cli.commands.site import claim_reader, trial_request
 from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
@@ -32,6 +33,8 @@ def run(options: argparse.Namespace) -> int:
     proposed = prompt.propose_spec(consent, last, trial_request.find_expiry(options.time_limit))
     given = consent_command.read_choices(options)
     spec = choices.apply(consent, proposed, given, on_cluster=options.out is None)
+    if isinstance(consents, ClusterConsentStore):
+        spec = consents.add_identity(spec)
     trial = trial_request.prepare(consents, consent, spec, options.time_limit, share=options.share)
     if not _confirm(consent, spec, last, options):
         print(f"{name} was not checked")

@@ -42,6 +42,15 @@ def copy_folders(server: KubeClient, folders: Sequence[str], out: Path, image: s
         download.copy_files(execute, _MOUNT.path, folders, out)
 
 
+def list_agents(server: KubeClient) -> list[Document]:
+    """The agent's pods that have not ended. Raises UsageError."""
+    return [
+        pod
+        for pod in server.list(server.core_path("pods"), labelSelector=_AGENT_SELECTOR)
+        if CLAIM in claims.list_mounted(pod["spec"]) and not temporary_pod.has_ended(pod)
+    ]
+
+
 def build_pod(server: KubeClient, image: str | None) -> Document:
     """A pod that runs like the agent, with its claim read-only. Raises UsageError."""
     claim = server.read_claim(CLAIM)
@@ -50,11 +59,7 @@ def build_pod(server: KubeClient, image: str | None) -> Document:
             f"namespace {server.namespace} has no claim {CLAIM}; name the agent's namespace with "
             "-n, or its directory with --out"
         )
-    agents = [
-        pod
-        for pod in server.list(server.core_path("pods"), labelSelector=_AGENT_SELECTOR)
-        if CLAIM in claims.list_mounted(pod["spec"]) and not temporary_pod.has_ended(pod)
-    ]
+    agents = list_agents(server)
     spec = agents[0]["spec"] if agents else saved_settings.read_spec(claim)
     own: Document = next((c for c in spec.get("containers", ()) if c["name"] == "agent"), {})
     if (image := image or own.get("image")) is None:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
+from fedoperator.cli.cluster_consents import IDENTITY_SECRET as IDENTITY_SECRET
 from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -23,10 +24,6 @@ from fedtrain.contract import ROSTER_FILE
 
 if TYPE_CHECKING:  # the extra [signing] may be missing
     from fedtrain.identity.roster import Roster
-
-IDENTITY_SECRET = "fedtrain-identity"  # noqa: S105 (the name of a Secret)
-"""Where `fedtrain site join` puts the signing key. While it exists, every consent should name it,
-even for a training without a roster, which the agent then refuses."""
 
 _KEY_FILE = "key"
 _ALARM = "tell the other members not to accept it, and ask the coordinator why"

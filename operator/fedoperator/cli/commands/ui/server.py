@@ -34,6 +34,13 @@ ANSWERS = {
     "allow": Site.allow,
     "refuse": Site.refuse,
     "withdraw": Site.withdraw,
+    "look": Site.keep_draft,
+    "change": Site.change_settings,
+    "roster": Site.accept_roster,
+    "limit": Site.set_limit,
+    "exempt": Site.exempt,
+    "charge": Site.charge,
+    "other-people": Site.declare_other_people,
 }
 
 _TRAINING = "/{token}/trainings/{name:[a-z0-9][-a-z0-9]*}"
@@ -149,7 +156,8 @@ class Server:
         # Whoever has shared the link sees what is done in their name. The change is saved, so a
         # closed terminal must not make the page report a failure.
         with contextlib.suppress(OSError):
-            print(said, flush=True)
+            if said:
+                print(said, flush=True)
         return web.Response(text=said)
 
 

@@ -5,21 +5,25 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import UTC, datetime
 
-from fedoperator.api.consent import ConsentSpec
-from fedoperator.cli.commands.consent import answer, choices, request_form
+from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
+from fedoperator.cli.commands.consent import answer, choices, column_menus, data_files, request_form
 from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
-from fedoperator.cli.commands.site import check, trial_request
+from fedoperator.cli.commands.site import check, proposed_roster, trial_request
 from fedoperator.cli.commands.site.page.reader import ClusterReader, FolderReader
+from fedoperator.cli.commands.site.page.requests import Draft
+from fedoperator.cli.commands.ui import ledger
 from fedoperator.client.kube import ApiError
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.report.forms import Live
 from fedoperator.report.owner import page
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent import prompt, roster_check
 from fedoperator.sites.audit import formats
 from fedoperator.sites.consent_check import Consent
+from fedtrain.contract.spending import PrivateTraining
 
 Typed = Mapping[str, str]
 """The values of a form."""
@@ -46,16 +50,18 @@ class Site:
     Args:
         _trials: The trials that this server has requested and must withdraw, by consent.
         _problems: Why one of them has ended without a report.
+        _drafts: What each consent's form held when it was last sent.
     """
 
     consents: answer.Store
     reader: FolderReader | ClusterReader
     _trials: dict[str, trial_request.TrialRequest] = field(default_factory=dict)
     _problems: dict[str, str] = field(default_factory=dict)
+    _drafts: dict[str, Draft] = field(default_factory=dict)
 
     def render(self, live: Live) -> str:
         live = replace(live, problems=dict(self._problems))
-        return page.render(self.reader.read(is_live=True), live)
+        return page.render(self.reader.read(is_live=True, drafts=list(self._drafts.values())), live)
 
     def export_log(self) -> tuple[bytes, bool]:
         """The audit log as CSV, and whether it is intact."""
@@ -72,6 +78,82 @@ class Site:
             raise UsageError(f"Allow until: {error}; choose a day in the future") from error
         spec = self._read_form(consent, typed, until)
         request_form.check_person(consent, spec)
+        # The limit comes first, so that no task starts without it.
+        limit = self._set_asked_limit(spec, typed)
+        return "\n".join(filter(None, [self._save_consent(consent, spec), limit]))
+
+    def change_settings(self, typed: Typed) -> str:
+        """Save the form, but leave what the consent allows, and until when, as it is."""
+        consent = self._read(typed)
+        allow = consent.spec.allow
+        if allow is None or allow.training != typed.get("training"):
+            raise request_form.ChangedRequestError(consent.name)
+        spec = self._read_form(consent, typed, datetime.now(UTC)).replace(allow=allow)
+        request_form.check_person(consent, spec)
+        if spec != consent.spec:
+            answer.save(self.consents, consent, spec, is_refusal=False)
+        return f"the next tasks of {consent.name} use these settings"
+
+    def keep_draft(self, typed: Typed) -> str:
+        self._read_draft(self._read(typed), typed, datetime.now(UTC))
+        return ""
+
+    def accept_roster(self, typed: Typed) -> str:
+        consent, store = self._read(typed), self.consents
+        if not typed.get("confirmed"):
+            message = "accept the roster only after every other member has read out the same digits"
+            raise request_form.FieldError("confirmed", message)
+        server = store.server if isinstance(store, ClusterConsentStore) else None
+        try:
+            return proposed_roster.accept(consent, server, typed.get("fingerprint", ""))
+        except UsageError as error:
+            raise request_form.FieldError("fingerprint", str(error)) from error
+
+    def set_limit(self, typed: Typed) -> str:
+        said = ledger.set_limit(self.consents, typed)
+        self.reader.expire()
+        return said
+
+    def exempt(self, typed: Typed) -> str:
+        consent = self._read(typed)
+        if (allow := consent.spec.allow) is None or allow.training != typed.get("training"):
+            raise request_form.ChangedRequestError(consent.name)
+        self._change_ledger(consent, "allow", allow.training)
+        return f"{consent.name} is exempt from your privacy limit"
+
+    def charge(self, typed: Typed) -> str:
+        consent, lost, who = self._read_missing(typed)
+        limit = self._set_asked_limit(consent.spec, typed)
+        budget = [f"--name={lost.name}", f"--epsilon={lost.epsilon}", f"--delta={lost.delta}"]
+        budget += ["--shared-noise"] if lost.shares_noise else []
+        self._change_ledger(consent, "charge", *who, *budget)
+        return "\n".join(filter(None, [f"your ledger now counts {lost.name}", limit]))
+
+    def declare_other_people(self, typed: Typed) -> str:
+        consent, lost, who = self._read_missing(typed)
+        self._change_ledger(consent, "other-people", *who)
+        return f"you have declared that {lost.name} was about other people"
+
+    def _read_missing(self, typed: Typed) -> tuple[Consent, PrivateTraining, list[str]]:
+        """The consent, the training that its ledger lacks, and the arguments that name that."""
+        consent = self._read(typed)
+        lost, participant = privacy_ledgers.read_missing(consent.status.refusals) or (None, "")
+        if lost is None or lost.uid != typed.get("missing"):
+            raise request_form.ChangedRequestError(consent.name)
+        return consent, lost, [lost.uid, f"--participant={participant}"]
+
+    def _change_ledger(self, consent: Consent, *words: str) -> None:
+        ledger.run(self.consents, consent.spec.give.ledger or DEFAULT_LEDGER, *words)
+        self.reader.expire()
+
+    def _set_asked_limit(self, spec: ConsentSpec, typed: Typed) -> str:
+        if (asked := typed.get("limit-ledger")) is None:
+            return ""
+        if asked != (spec.give.ledger or DEFAULT_LEDGER):
+            raise UsageError("you have chosen another ledger; check its limit, and answer again")
+        return self.set_limit(typed)
+
+    def _save_consent(self, consent: Consent, spec: ConsentSpec) -> str:
         if spec == consent.spec:
             return f"{consent.name} is already allowed with these settings"
         # The page could not warn of the roster in a Secret that the owner has only just named.
@@ -98,7 +180,13 @@ class Site:
     def start_trial(self, typed: Typed) -> str:
         consent = self._read(typed)
         spec = self._read_form(consent, typed, trial_request.find_expiry(check.TIME_LIMIT))
-        trial = trial_request.prepare(self.consents, consent, spec, check.TIME_LIMIT)
+        trial = trial_request.prepare(
+            self.consents,
+            consent,
+            spec,
+            check.TIME_LIMIT,
+            share=bool(typed.get(request_form.SHARE)),
+        )
         self._forget_trial(consent.name)
         self._trials[consent.name] = trial  # even a start that fails may have saved the request
         trial.start()
@@ -141,12 +229,21 @@ class Site:
             raise UsageError(f"{name[:90]!r} is not the name of a request")
         return self.consents.read(name)
 
-    def _read_form(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
+    def _read_draft(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
         others = [one for one in self.consents.read_all().values() if one is not None]
         on_cluster = isinstance(self.consents, ClusterConsentStore)
         with _naming_fields():
             spec = request_form.read(consent, others, typed, until, on_cluster=on_cluster)
+        self._drafts[consent.name] = Draft(consent, spec.give)
+        return spec
+
+    def _read_form(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
+        spec = self._read_draft(consent, typed, until)
+        on_cluster = isinstance(self.consents, ClusterConsentStore)
         request_form.check_data(consent, spec, on_cluster=on_cluster)
+        found = None if on_cluster else data_files.inspect(consent, spec)
+        if (mistake := column_menus.find_mistake(found)) is not None:
+            raise mistake
         return spec
 
     def _save_refusal(self, consent: Consent) -> str:

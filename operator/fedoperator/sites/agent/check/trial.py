@@ -442,6 +442,9 @@ class Trial:
             "command": recipe_command.list_words(allow, give),
             "scripts": allow.scripts,
             "data": folder if give.data is None else give.data.claim_name,
+            "give": give.model_dump(
+                mode="json", by_alias=True, exclude_none=True, exclude={"env", "trainer"}
+            ),
         }
         log.append(self._tools.folder.root, "trial", {**entry, **ran, **fields})
 

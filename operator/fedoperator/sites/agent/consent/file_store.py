@@ -33,7 +33,7 @@ from fedoperator.sites.agent.consent import (
 )
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
-from fedoperator.sites.agent.consent.roster_check import IdentityFolder
+from fedoperator.sites.agent.consent.roster_check import NOT_ACCEPTED, IdentityFolder
 from fedoperator.sites.agent.consent.script_copies import ScriptCopies
 from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.consent.yaml_file import ConsentFile
@@ -198,17 +198,16 @@ class FileConsentStore:
     def _check_roster(self, offer: Offer) -> Iterator[str]:
         """Explain why the training's roster is not the one that the site has accepted."""
         wanted = offer.task.roster
-        if self.identity is not None and self.roster is None:
+        is_invited = self.identity is not None and self.roster is None
+        if is_invited and wanted is None:
             # Otherwise a coordinator could invite a site to seal its updates, and then not seal.
-            yield (
-                "the training has no roster, but this site was invited to sign its updates"
-                if wanted is None
-                else "the data owner has not accepted the roster yet"
-            )
-            return
+            yield "the training has no roster, but this site was invited to sign its updates"
         if wanted == self.roster:
             return
-        if self.roster is None:
+        is_proposed = wanted is not None and offer.task.uid in self.coordinator.list_rosters()
+        if is_invited or (is_proposed and self.identity is not None):
+            yield from NOT_ACCEPTED
+        elif self.roster is None:
             yield "the training needs signed updates; start the agent with --identity"
         elif wanted is None:
             yield (

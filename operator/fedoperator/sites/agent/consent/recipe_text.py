@@ -1,6 +1,6 @@
 """Says in a request what a recipe does, and which files, columns and labels it reads."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from fedoperator.api.consent import ConsentSpec, Permissions, SiteSettings
 from fedoperator.common.formatting import join_first, pluralize, truncate
@@ -52,7 +52,7 @@ def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> I
         yield from _describe_task(command, allow, on_cluster)
         if names := command.with_answers(spec.give).list_values(RECIPE_OPTIONS["encoding"].name):
             yield "Encoding", quote(names[-1]) + (" (yours)" if spec.give.encoding else "")
-        yield "Columns", _describe_columns(command, spec.give)
+        yield "Columns", describe_columns(command, spec.give)
         yield from _describe_labels(command, spec.give)
     elif any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
         unusual = "it is started in an unusual way, so only the command says what it reads"
@@ -66,7 +66,7 @@ def _describe_task(command: RecipeCommand, allow: Permissions, on_cluster: bool)
     if layers and command.has_flag("--lora"):
         what += f" on the top {quote(layers[-1])} of the model's layers"
     if command.has_flag(RECIPE_OPTIONS["freezeBase"].name):
-        what = "only a head on the base model"
+        what = "only a small part that is added to an existing model"
     # Any image can have a module of that name.
     proviso = " if this image is genuine" if on_cluster else ""
     if allow.only_evaluates:
@@ -87,18 +87,23 @@ def _describe_task(command: RecipeCommand, allow: Permissions, on_cluster: bool)
     yield "Files", files
 
 
-def _describe_columns(command: RecipeCommand, give: SiteSettings) -> str:
+def describe_columns(
+    command: RecipeCommand, give: SiteSettings, quote_name: Callable[[str], str] = quote
+) -> str:
+    """The columns that a recipe reads, except the person's."""
     info, pairs = command.info, command.with_answers(give).list_columns()
     own = [] if give.columns is None else give.columns.list_pairs()
     roles = {role for role, _ in pairs} - {"context"}
     groups = [group for group in info.columns if roles <= set(group)]
     parts = [
-        f"{quote(name)} as {quote(role)}{' (yours)' if (role, name) in own else ''}"
+        f"{quote_name(name)} as {quote(role)}{' (yours)' if (role, name) in own else ''}"
         for role, name in pairs
     ]
     if len(groups) == 1:
         unnamed = (role for role in groups[0] if role not in roles)
-        parts += [f"{' or '.join(info.list_names(role))} as {role}" for role in unnamed]
+        parts += [
+            f"{' or '.join(map(quote_name, info.list_names(role)))} as {role}" for role in unnamed
+        ]
     elif groups:
         names = (name for group in groups for role in group for name in info.list_names(role))
         *others, last = info.usual_columns or dict.fromkeys(names)

@@ -20,6 +20,7 @@ from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.sites import script_digests
 from fedoperator.sites.agent.consent import person, recipe_text, shared_noise
 from fedoperator.sites.agent.consent.layout import Row, format_rows, quote, quote_all
+from fedoperator.sites.agent.consent.overview import Overview
 from fedoperator.sites.agent.network import wording
 from fedoperator.sites.consent_check import Consent
 from fedoperator.sites.recipe_command import RecipeCommand
@@ -53,6 +54,7 @@ def list_rows(
     allow, context = spec.allow, consent.status.context or RequestContext()
     assert allow is not None
     rows = [
+        *(() if is_trial else Overview.of(consent, spec).list_rows()),
         *_describe_command(allow, spec.give, on_cluster),
         *recipe_text.describe_rows(consent, spec, on_cluster=on_cluster),
         *_describe_scripts(allow, context),

@@ -1,9 +1,11 @@
 """Reads a site's privacy ledgers for the owner's page, as `fedtrain privacy show` does."""
 
+import math
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
+from fedoperator.api.consent import Permissions
 from fedoperator.api.guarantee import Exposure
 from fedoperator.cli.commands.site.page.audit import Charges
 from fedoperator.common import escape
@@ -12,8 +14,10 @@ from fedoperator.report.owner import values
 from fedoperator.sites.agent import logged_spending
 from fedoperator.sites.agent.ledger import location
 from fedoperator.sites.agent.results import spending
-from fedtrain.privacy import gaps, ledger
-from fedtrain.privacy.ledger import Ledger
+from fedtrain.contract import BudgetSettings
+from fedtrain.contract.spending import PrivateTraining
+from fedtrain.privacy import accounting, gaps, ledger, shares
+from fedtrain.privacy.ledger import Ledger as Ledger
 
 
 def read(root: Path) -> dict[str, Ledger]:
@@ -66,6 +70,40 @@ def describe(
             )
             for uid in dict.fromkeys(one.uid for one in (*unbounded, *entries))
         ],
+    )
+
+
+def find_need(
+    name: str, ledgers: Mapping[str, Ledger], allow: Permissions, missing: PrivateTraining | None
+) -> values.Need | None:
+    """The limit that the ledger `name` needs for a request, and for charging a `missing` training.
+    It is None if the owner has set one with enough room. Raises ValueError for an unusable budget.
+    """
+    known, budget = ledgers.get(name) or Ledger(folder=Path(name)), allow.budget
+    has_begun = any(one.uid == allow.training for part in known.site for one in part.updates)
+    if has_begun or allow.only_evaluates:
+        budget = None
+    if budget is None and missing is None:
+        return None
+    limit = known.limit
+    if missing is not None:
+        known = gaps.add_whole_budget(known, missing, "")
+    delta = 1e-5 if limit is None else limit.delta
+    whole = least = [event for part in known.site for event in part.events()]
+    if budget is not None and (noise := allow.shared_noise) is not None:
+        settings = BudgetSettings(epsilon=budget.epsilon, delta=budget.delta, rounds=noise.rounds)
+        # The sum's noise is the same for every roster.
+        share = shares.compute_share(settings, noise.sample_rate, 2, 1)
+        whole = least = [*whole, (share.noise, share.rate, noise.rounds)]
+    elif budget is not None:
+        fewest = accounting.MIN_SHARE * budget.epsilon
+        least = [*least, accounting.whole_budget_event(fewest, budget.delta)]
+        whole = [*whole, accounting.whole_budget_event(budget.epsilon, budget.delta)]
+    if known.owner_limits and limit and accounting.epsilon(least, delta) <= limit.epsilon:
+        return None
+    epsilon = math.ceil(10 * accounting.epsilon(whole, delta)) / 10
+    return values.Need(
+        ledger=name, epsilon=epsilon, delta=delta, limit=limit.epsilon if limit else None
     )
 
 

@@ -3,6 +3,7 @@
 import shutil
 import tempfile
 import time
+from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -12,6 +13,7 @@ from fedoperator.cli import own_site
 from fedoperator.cli.commands.site import claim_reader
 from fedoperator.cli.commands.site import log as log_command
 from fedoperator.cli.commands.site.page.records import Records, describe_site
+from fedoperator.cli.commands.site.page.requests import Draft
 from fedoperator.cli.own_site import Site
 from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
@@ -39,14 +41,19 @@ class FolderReader:
     def __init__(self, root: Path) -> None:
         self._records = Records(root.resolve())
 
-    def read(self, *, is_live: bool) -> SitePage:
+    def read(self, *, is_live: bool, drafts: Sequence[Draft] = ()) -> SitePage:
         """The page's values. Only those of a live page may quote a record or a script's output."""
         site = own_site.read_folder(self._records.root)
-        return describe_site(site, self._records, _list_checks(site), is_live=is_live)
+        return describe_site(
+            site, self._records, _list_checks(site), is_live=is_live, drafts=drafts
+        )
 
     def read_log(self) -> Verdict:
         """Raises UsageError."""
         return _verify(self._records.root)
+
+    def expire(self) -> None:
+        """Do nothing, since each page is read from the folder."""
 
     def close(self) -> None:
         """Do nothing, since nothing was copied."""
@@ -73,13 +80,13 @@ class ClusterReader:
         self._marks: object = None
         self._started = -_IDLE_INTERVAL
 
-    def read(self, *, is_live: bool) -> SitePage:
+    def read(self, *, is_live: bool, drafts: Sequence[Draft] = ()) -> SitePage:
         """As `FolderReader.read`. Raises UsageError if the consents cannot be listed."""
         site = own_site.read_namespace(self._server)
         self._renew_copy(site, is_live)
         copy = self._copy
         records, checks = (None, {}) if copy is None else (copy.records, copy.checks)
-        page = describe_site(site, records, checks, is_live=is_live)
+        page = describe_site(site, records, checks, is_live=is_live, drafts=drafts)
         gaps = list(page.gaps)
         if self._error:
             what = "cannot show" if copy is None else "may be out of date about"
@@ -99,6 +106,10 @@ class ClusterReader:
             except OSError as error:
                 raise UsageError(f"the audit log cannot be read: {error}") from error
             return _verify(Path(root))
+
+    def expire(self) -> None:
+        """Have the next page copy the claim again. Any thread may call this."""
+        self._marks = None
 
     def close(self) -> None:
         self._thread.shutdown()  # waits, so that a running copy still deletes its pod

@@ -1,13 +1,13 @@
 """Turns a site's consents and the records in its agent's folder into the owner's page."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from fedoperator.cli import own_site, site_summary
 from fedoperator.cli.commands.site.page import audit, ledgers, outcomes
-from fedoperator.cli.commands.site.page.requests import Describer
+from fedoperator.cli.commands.site.page.requests import Describer, Draft
 from fedoperator.cli.own_site import Site
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -41,7 +41,12 @@ class Records:
 
 
 def describe_site(
-    site: Site, records: Records | None, checks: Mapping[str, str], *, is_live: bool
+    site: Site,
+    records: Records | None,
+    checks: Mapping[str, str],
+    *,
+    is_live: bool,
+    drafts: Sequence[Draft] = (),
 ) -> SitePage:
     """The page, with a gap for each kind of record that cannot be read. See `Describer`."""
     gaps = [f"The consent {name} is invalid, so it allows nothing." for name in site.errors]
@@ -68,7 +73,9 @@ def describe_site(
         history = found.entries
         gaps += [f"The record of the training {path.stem} is damaged." for path in found.unreadable]
     root = None if records is None else records.root
-    describer = Describer(site=site, root=root, log=digest, checks=checks, is_live=is_live)
+    describer = Describer(
+        site=site, root=root, log=digest, checks=checks, is_live=is_live, known=known, drafts=drafts
+    )
     page = _describe_consents(describer, history)
     page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(site))
     page = replace(page, is_stopped=page.is_stopped and not is_copy)
@@ -106,7 +113,7 @@ def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> Si
                 refused.append(describer.describe_request(consent))
         elif entry.phase in outcomes.END_PHASES:
             continue
-        elif is_allowed and not site_summary.list_blockers(consent):
+        elif is_allowed and not (site_summary.list_blockers(consent) or describer.review(consent)):
             is_suspended = entry.phase == "Suspended"
             running.append(describer.describe_running(consent, is_suspended=is_suspended))
         else:

@@ -1,27 +1,54 @@
 """Describes a site's consents for the owner's page, as `fedtrain consent` and `describe` do."""
 
 import contextlib
-from collections.abc import Mapping
+import json
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec, Permissions, RequestContext
+import pydantic
+
+from fedoperator.api.consent import (
+    DEFAULT_LEDGER,
+    ConsentSpec,
+    Permissions,
+    RequestContext,
+    SiteSettings,
+)
 from fedoperator.cli import site_summary
-from fedoperator.cli.commands.consent import request_form
+from fedoperator.cli.commands.consent import column_menus, data_files, request_form
 from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
-from fedoperator.cli.commands.site.page import audit
+from fedoperator.cli.commands.site import proposed_roster
+from fedoperator.cli.commands.site.page import audit, ledgers
 from fedoperator.cli.own_site import Site
 from fedoperator.common import escape
-from fedoperator.report.owner.values import Change, Request, Running, Trial
+from fedoperator.common.formatting import truncate
+from fedoperator.report.forms import RequestForm
+from fedoperator.report.owner.values import Answers, Change, Request, Roster, Running, Trial
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.check import files, findings
 from fedoperator.sites.agent.consent import changes, earlier, request_text, roster_check
+from fedoperator.sites.agent.consent.overview import Overview
 from fedoperator.sites.audit import formats
 from fedoperator.sites.audit.log import Entry
 from fedoperator.sites.consent_check import Consent
-from fedoperator.sites.recipe_command import RecipeCommand
+from fedoperator.sites.recipe_command import RecipeCommand, keep_fitting
 from fedtrain.contract import DATA_ENV
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """What the owner has entered in the form of a consent, but not allowed."""
+
+    consent: Consent
+    give: SiteSettings
+
+    def applies_to(self, consent: Consent) -> bool:
+        old, new = self.consent.status, consent.status
+        is_same = (self.consent.name, old.asked) == (consent.name, new.asked)
+        return is_same and self.consent.has_answer_of(consent)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +59,7 @@ class Describer:
         root: The agent's folder, or a copy of its claim if there is one.
         checks: The id of each consent's last trial that `root` and `log` know of.
         is_live: Whether to read what may quote a record.
+        known: The privacy ledgers by name, if they can be read.
     """
 
     site: Site
@@ -39,6 +67,8 @@ class Describer:
     log: audit.Digest | None
     checks: Mapping[str, str]
     is_live: bool
+    known: Mapping[str, ledgers.Ledger] | None = None
+    drafts: Sequence[Draft] = ()
 
     @property
     def _on_cluster(self) -> bool:
@@ -46,22 +76,25 @@ class Describer:
 
     def describe_request(self, consent: Consent) -> Request:
         last = earlier.find(consent, self.site.consents)
-        spec = earlier.propose_spec(consent, last, datetime.now(UTC))
+        proposed = earlier.propose_spec(consent, last, datetime.now(UTC))
+        tried = self._find_tried(consent, proposed)
+        give = self._find_draft(consent) or tried or proposed.give
+        spec = proposed.replace(give=give)
+        if self.site.server is not None:
+            spec = ClusterConsentStore(self.site.server).add_identity(spec)
         assert spec.allow is not None
         shown = self._add_roster(consent, spec)
         found = changes.compare(shown, last, None if self._on_cluster else self.root, spec)
         rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self._on_cluster)
-        obstacles = [roster_check.describe_mismatch(shown), *site_summary.list_blockers(consent)]
         answer, is_allowed = site_summary.describe_answer(consent)
-        form = request_form.build(consent, self.site.consents, on_cluster=self._on_cluster)
-        tried = self._find_tried_data(consent, spec)
-        fields = [
-            replace(one, value=tried) if tried and one.name == "data" else one
-            for one in form.fields
-        ]
-        return Request(
-            form=replace(form, fields=fields),
-            tried=escape.line(tried),
+        trial = self._describe_trial(consent, spec.allow)
+        if trial and trial.state == "Passed" and tried and tried.to_dict() != give.to_dict():
+            trial = replace(trial, state="Edited")
+        request = Request(
+            form=self._build_form(consent, spec),
+            answers=_summarize(shown, spec),
+            is_unsaved=give != proposed.give,
+            roster=self.review(consent),
             answer="allowed, but held back" if is_allowed else answer,
             allow=spec.allow,
             context=shown.status.context or RequestContext(),
@@ -71,15 +104,66 @@ class Describer:
             if spec.leaves is None
             else [escape.line(one) for one in spec.leaves.metrics],
             ledger=spec.give.ledger or DEFAULT_LEDGER,
-            obstacles=[escape.line(text) for text in obstacles if text],
             comparison="" if found is None else found.headline,
             changes=[
                 Change(text=one.text, is_weaker=one.is_weaker, diff=one.diff, note=one.note)
                 for one in (() if found is None else found.items)
             ],
             kept=earlier.describe_kept(consent, spec, last) or "",
-            trial=self._describe_trial(consent, spec.allow),
+            trial=trial,
         )
+        return self._add_obstacles(request, shown)
+
+    def review(self, consent: Consent) -> Roster | None:
+        """The request's roster, if the owner has yet to accept it."""
+        if (found := proposed_roster.review(consent, self.site.server)) is None:
+            return None
+        return Roster(
+            refusal=escape.line(found.refusal),
+            fingerprint=found.fingerprint,
+            name=escape.line(found.name),
+            others=[escape.line(one) for one in found.others],
+            terms=[escape.line(one) for one in found.terms],
+            changes=[escape.line(one) for one in found.changes],
+        )
+
+    def _add_obstacles(self, request: Request, consent: Consent) -> Request:
+        """Add what keeps the training from starting: as a step on the page, or else as a text."""
+        texts, need = site_summary.list_blockers(consent), None
+        missing, _ = privacy_ledgers.read_missing(texts) or (None, "")
+        needs_exemption = privacy_ledgers.NO_BUDGET in texts
+        if missing is not None and self.is_live:
+            texts = texts[:-2]
+        if request.roster is None:
+            texts = [roster_check.describe_mismatch(consent) or "", *texts]
+        else:
+            texts = [text for text in texts if text not in roster_check.NOT_ACCEPTED]
+        try:
+            if self.known:
+                need = ledgers.find_need(request.ledger, self.known, request.allow, missing)
+        except (ValueError, OverflowError) as error:
+            texts = [*texts, f"the privacy budget is unusable: {error}"]
+        obstacles = [escape.line(text) for text in texts if text]
+        return replace(
+            request,
+            obstacles=obstacles,
+            need=need,
+            missing=missing,
+            needs_exemption=needs_exemption,
+        )
+
+    def _build_form(self, consent: Consent, spec: ConsentSpec) -> RequestForm:
+        others, folder = self.site.consents, self.site.folder
+        form = request_form.build(consent, others, on_cluster=self._on_cluster, give=spec.give)
+        if not self.is_live or folder is None or not (command := RecipeCommand.parse(spec.allow)):
+            return form
+        found = data_files.inspect(consent, spec, is_cached=True)
+        data, *fields = column_menus.add_menus(form.fields, command, found)
+        if found is None or found.unmatched:
+            scripts = (consent.status.context or RequestContext()).scripts_folder
+            starts = [Path(one) for one in (data.value, scripts, folder.root.parent) if one]
+            data = replace(data, choices=data_files.suggest_folders(command, starts, folder.root))
+        return replace(form, fields=[data, *fields])
 
     def describe_running(self, consent: Consent, *, is_suspended: bool) -> Running:
         allow, participant = consent.spec.allow, consent.name.partition(".")[2]
@@ -87,8 +171,11 @@ class Describer:
         step = self.log.steps.get((allow.training, participant)) if self.log else None
         activity = None if step is None else audit.describe_line(step)
         failures = [escape.line(one) for one in site_summary.list_failures(self.site, consent)]
+        give = self._find_draft(consent) or consent.spec.give
+        form = self._build_form(consent, consent.spec.replace(give=give))
+        unused = request_form.EXPIRY, request_form.SHARE
         return Running(
-            form=request_form.build(consent, self.site.consents, on_cluster=self._on_cluster),
+            form=replace(form, fields=[one for one in form.fields if one.name not in unused]),
             allow=allow,
             context=self._add_roster(consent, consent.spec).status.context or RequestContext(),
             data=request_text.describe_data(consent, consent.spec, on_cluster=self._on_cluster),
@@ -105,19 +192,35 @@ class Describer:
         server = self.site.server
         return consent if server is None else ClusterConsentStore(server).add_roster(consent, spec)
 
-    def _find_tried_data(self, consent: Consent, spec: ConsentSpec) -> str:
-        """The folder or claim that the owner has named for a trial of this request, unless `spec`
-        has one already."""
-        allow, wanted = spec.allow, consent.spec.check
+    def _find_draft(self, consent: Consent) -> SiteSettings | None:
+        return next((one.give for one in self.drafts if one.applies_to(consent)), None)
+
+    def _find_tried(self, consent: Consent, spec: ConsentSpec) -> SiteSettings | None:
+        """The settings of the last trial of this request, unless the owner has answered with
+        settings of their own."""
+        allow, own = spec.allow, consent.spec
         assert allow is not None
-        if spec.give.data is not None or DATA_ENV in spec.give.env:
-            return ""
-        if wanted is not None:
-            claim = wanted.give.data and wanted.give.data.claim_name
-            return (claim if self._on_cluster else wanted.give.env.get(DATA_ENV)) or ""
+        is_answered = allow.training == (own.allow.training if own.allow else own.refuse)
+        if is_answered and own.give != SiteSettings():
+            return None
+        if own.check is not None and own.check.allow.training == allow.training:
+            return keep_fitting(allow, own.check.give)
         entry = self.log.trials.get(consent.name) if self.log else None
-        data = str(entry.get("data") or "") if entry and _has_tried(entry, allow) else ""
-        return "" if data == allow.env.get(DATA_ENV) else data  # that was the coordinator's choice
+        if entry is None or not _has_tried(entry, allow):
+            return None
+        # The log has no variables, and an agent before 0.4.0 has logged only the data.
+        document, data = spec.give.to_dict(), entry.get("data")
+        if isinstance(logged := entry.get("give"), dict):
+            document = logged | {name: document[name] for name in ("env", "trainer")}
+        if data and data != allow.env.get(DATA_ENV):  # that was the coordinator's choice
+            if self._on_cluster:
+                document.setdefault("data", {"claimName": data})
+            else:
+                document["env"][DATA_ENV] = data
+        try:
+            return keep_fitting(allow, SiteSettings.model_validate(document))
+        except pydantic.ValidationError:  # a later version has written settings unknown here
+            return None
 
     def _describe_trial(self, consent: Consent, allow: Permissions) -> Trial | None:
         wanted, report = consent.spec.check, consent.status.check
@@ -153,6 +256,22 @@ class Describer:
         except OSError as error:
             return [f"The trial's output cannot be read: {error.strerror}."]
         return ["The trial's output was deleted, as it is after a day. Try it again to see it."]
+
+
+def _summarize(consent: Consent, spec: ConsentSpec) -> Answers:
+    """Long texts are cut, so that they push no answer off the screen; the exact terms have all."""
+
+    def quote(text: str) -> str:
+        return json.dumps(truncate(escape.line(text), 300), ensure_ascii=False)
+
+    overview = Overview.of(consent, spec, quote)
+    return Answers(
+        contact=overview.describe_contact(),
+        purpose=overview.describe_purpose(),
+        members=overview.describe_members(12),
+        columns=overview.describe_columns(),
+        result=overview.describe_result(),
+    )
 
 
 def _has_tried(entry: Entry, allow: Permissions) -> bool:

@@ -1,0 +1,61 @@
+"""Turns what a data folder holds into the menus and the mistakes of a request's form."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from fedoperator.cli.commands.consent import data_files
+from fedoperator.cli.commands.consent.data_files import DataFiles
+from fedoperator.cli.commands.consent.request_form import COLUMN, FieldError
+from fedoperator.common import escape
+from fedoperator.common.formatting import join_names
+from fedoperator.report.forms import Field
+from fedoperator.sites.recipe_command import RecipeCommand
+
+
+def find_mistake(found: DataFiles | None) -> FieldError | None:
+    """Why the recipe would certainly fail on these files."""
+    if found is not None and found.unmatched:
+        names = data_files.describe_patterns(found.unmatched)
+        remedy = "add or rename your files, or choose another folder"
+        return FieldError("data", f"this folder lacks {names}; {remedy}")
+    if found is None or not found.mistake:
+        return None
+    field = {"": "data", "patient": "person"}.get(found.role, COLUMN + found.role)
+    # The coordinator chooses the roles, and the field's name goes into a header.
+    field = field if field.isascii() and field.isprintable() else "data"
+    return FieldError(field, f"a column is missing in {found.mistake}; choose your own columns")
+
+
+def add_menus(
+    fields: Sequence[Field], command: RecipeCommand, found: DataFiles | None
+) -> Iterator[Field]:
+    """The fields with what the folder holds. `found` is None until the owner has chosen one."""
+    for field in fields:
+        if field.name == "data" and found is not None:
+            yield replace(field, hint=escape.line(_describe(found)))
+        elif field.kind == "text" and (field.name == "person" or field.name.startswith(COLUMN)):
+            yield _add_menu(field, command, found)
+        else:
+            yield field
+
+
+def _describe(found: DataFiles) -> str:
+    if (mistake := find_mistake(found)) is not None:
+        return f"Not ready: {mistake}."
+    if found.problem:
+        return f"The files are not checked, so run a trial: {found.problem}."
+    return f"Found {join_names(found.files, 4)}."
+
+
+def _add_menu(field: Field, command: RecipeCommand, found: DataFiles | None) -> Field:
+    blank = "Choose a column"
+    if field.name != "person":
+        role, named = field.name.removeprefix(COLUMN), dict(command.list_columns())
+        blank = escape.line(f"As requested: {named.get(role, role)}")
+        is_needed = role in named or len(command.info.columns) == 1 or (found and found.mistake)
+        field = replace(field, is_folded=field.is_folded and not is_needed)
+    if found is None or (found.unmatched and not found.files):
+        return replace(field, kind="menu", blank="Choose the data folder first")
+    # Other formats can have names that no header lists, such as nested ones in JSON.
+    kind = "menu" if found.is_table and found.columns else field.kind
+    return replace(field, kind=kind, choices=found.columns, blank=blank)

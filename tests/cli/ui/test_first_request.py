@@ -1,0 +1,108 @@
+"""An invited owner reads a request, accepts its roster, and allows it."""
+
+import pytest
+from playwright.sync_api import expect
+
+from fedoperator.common.errors import UsageError
+from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.agent.consent.context import Coordinator
+from fedoperator.sites.agent.consent.roster_check import IdentityFolder
+from fedtrain.contract import ROSTER_FILE
+from fedtrain.identity.credentials import ParticipantIdentity, format_fingerprint, write_identity
+from fedtrain.identity.keys import SecretKey
+from fedtrain.identity.roster import Roster
+from tests.support.sites.offers import NOW
+from tests.support.sites.owner_forms import OwnerPage, a_ticket_recipe, write_tickets
+from tests.support.sites.owner_page import NAME, UID, site
+from tests.support.ui import press, serving
+
+__all__ = ["site"]  # a fixture
+
+pytestmark = pytest.mark.processes
+
+SAID = {
+    "purpose": ("<img src=x> Route each message to the right team. " * 6)[:300],
+    "contact": ("Ada Okafor of the association, ada@example.org. " * 5)[:200],
+    "members": ["hospital-a", "beta"],
+    "shares_result": True,
+}
+
+
+def invite(site, *, is_swapped=False):
+    """Propose a roster with a member whom the coordinator does not mention. Returns the offer."""
+    keys = [SecretKey.generate(name) for name in ("hospital-a", "beta", "gamma")]
+    holders, folder = ["beta", "gamma"], site.root / "identity"
+    roster = Roster.from_keys([key.public for key in keys], holders, colluders=1)
+    write_identity(ParticipantIdentity(keys[0], roster), folder)
+    (folder / ROSTER_FILE).unlink()
+    if is_swapped:
+        keys[0] = SecretKey.generate("hospital-a")
+        roster = Roster.from_keys([key.public for key in keys], holders, colluders=1)
+    site.consents.identity = IdentityFolder(folder, is_invited=True)
+    site.consents.coordinator = Coordinator(
+        "https://fed.example.org:8443", list_rosters=lambda: {UID: roster.to_json()}
+    )
+    sealing = {"holders": holders, "bound": 1}
+    work = a_ticket_recipe(roster=roster.fingerprint, sealing=sealing, shared_noise={"rate": 0.1})
+    context = site.consents.check(work, NOW).consent.status.context
+    site.consents.update_status(NAME, context=context.replace(**SAID))
+    return work
+
+
+def test_page_and_terminal_name_the_members_of_the_roster_once_it_is_accepted(site):
+    def check_views(*parts: str) -> None:
+        consent = site.consents.read(NAME)
+        lines = prompt.format_request(consent, prompt.allow_spec(consent, NOW), "the site")
+        for said in (" ".join(" ".join(lines).split()), page.read().partition("exact terms")[0]):
+            assert [part for part in parts if part not in said] == []
+
+    work, page = invite(site), OwnerPage(site.root)
+    check_views("Ada", "Route", "beta, says the coordinator", "Message", "finished model", "twice")
+    page.press("roster", fingerprint=work.task.roster, confirmed="on")
+    site.consents.check(work, NOW)
+    check_views("beta and gamma, according to")
+
+
+def test_an_allowed_request_still_needs_the_digits_and_the_confirmation(site):
+    site.allow(work := invite(site))
+    page, digits = OwnerPage(site.root), work.task.roster
+    assert digits not in page.render()
+    for typed in ({"fingerprint": digits}, {"fingerprint": "0" * 32, "confirmed": "on"}):
+        with pytest.raises(UsageError):
+            page.press("roster", **typed)
+    assert "fedtrain site roster" in site.consents.check(work, NOW).unmet[1]
+    page.press("roster", fingerprint=digits, confirmed="on")
+    assert not site.consents.check(work, NOW).unmet
+    assert "Nothing waits" in page.read()
+
+
+def test_a_refused_roster_has_no_form_and_no_fingerprint(site):
+    site.allow(work := invite(site, is_swapped=True))
+    page = OwnerPage(site.root)
+    assert "it was swapped" in page.read().partition("Who asks")[0]
+    assert not page.find_form("roster")
+    for digits in (work.task.roster, format_fingerprint(work.task.roster)):
+        assert digits not in page.render()
+
+
+def test_the_answers_fit_the_first_screen_and_only_the_digits_are_typed(site, tmp_path, reader):
+    work, data = invite(site), write_tickets(tmp_path / "data", "Text,Queue,kunde")
+    with serving(f"--out={site.root}") as ui, reader.reading(ui.link, width=1280) as page:
+        box = page.locator(".overview").bounding_box()
+        assert box["y"] + box["height"] <= 800
+        assert page.locator("img").count() == 0
+        page.fill("[name=fingerprint]", page.inner_text(".fingerprint"))
+        page.check("[name=confirmed]")
+        press(page, "Accept the roster")
+        expect(page.locator(".fingerprint")).to_have_count(0)
+        site.consents.check(work, NOW)
+
+        press(page, str(data))
+        page.select_option("[name=person]", "kunde")
+        page.select_option("[name=column-text]", "Text")
+        expect(page.locator(".overview")).to_contain_text('"Text" as text')
+        press(page, "Allow")
+        expect(page.locator("#running")).to_contain_text("Change settings")
+        expect(page.locator("#privacy")).to_contain_text("of 3 used")
+    assert site.consents.read(NAME).spec.give.person.column == "kunde"
+    assert reader.complaints == []

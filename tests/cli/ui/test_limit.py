@@ -1,0 +1,83 @@
+"""An owner sets, raises and repairs the privacy limit on the page."""
+
+import shutil
+
+import pytest
+
+from fedoperator.cli.main import main
+from fedoperator.common.errors import UsageError
+from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent.ledger import location
+from fedoperator.sites.audit import log
+from tests.support.sites.offers import NOW
+from tests.support.sites.owner_forms import OwnerPage
+from tests.support.sites.owner_page import NAME, SEALING, site
+from tests.support.sites.privacy_limits import BUDGET, offer
+
+__all__ = ["site"]  # a fixture
+
+pytestmark = pytest.mark.processes
+
+SECOND = {"uid": "5f0c1d2e-0000", "budget": BUDGET, "round": 1}
+
+
+def list_limits(site) -> list[float]:
+    return [one["epsilon"] for one in log.read_entries(site.root) if one["event"] == "limit set"]
+
+
+def test_the_first_consent_sets_a_limit_for_the_ledger_that_was_shown(site):
+    site.consents.check(offer(budget=BUDGET), NOW)
+    for typed in ({"limit": ""}, {"limit": "nan"}, {"limit": 2.9}, {"ledger": "children"}):
+        with pytest.raises(UsageError, match="limit"):
+            OwnerPage(site.root).press("allow", **typed)
+        assert site.consents.read(NAME).spec.allow is None
+    OwnerPage(site.root).press("allow")
+    assert list_limits(site) == [site.known.own_limit.epsilon] == [3]
+
+
+@pytest.mark.parametrize("noise", [{}, SEALING | {"shared_noise": {"rate": 0.1}}])
+def test_a_second_training_gets_a_higher_limit_only_if_the_owner_types_it(site, noise):
+    site.command("limit", 3)
+    site.send(site.train(site.start()))
+    site.consents.check(work := offer(**SECOND, **noise), NOW)
+    page = OwnerPage(site.root)
+    assert "Needs a higher limit" in page.read()
+    with pytest.raises(UsageError, match="needs a limit of"):
+        page.press("allow")
+    page.press("allow", limit=(needed := float(page.find_form("allow")["limit-needed"])))
+    assert list_limits(site) == [3, needed]
+    assert 3 < needed < 6
+    assert privacy_ledgers.check_start(site.folder, work, site.given) == []
+    if not noise:
+        site.train(site.start(**SECOND))
+
+
+def test_a_limit_with_room_is_not_asked_for_and_an_exemption_is_offered(site):
+    (page := OwnerPage(site.root)).press("limit", limit=4)
+    site.consents.check(offer(budget=BUDGET), NOW)
+    assert "limit" not in page.find_form("allow")
+    site.allow(offer())
+    page.press("exempt")
+    assert not site.consents.check(offer(), NOW).unmet
+
+
+@pytest.mark.parametrize(("action", "spent"), [("charge", 3), ("other-people", 0)])
+def test_a_lost_ledger_is_settled(site, action, spent):
+    site.send(site.train(site.start()))
+    shutil.rmtree(site.root / location.FOLDER)
+    site.restart()
+    site.allow(work := offer(**SECOND))
+    refusals = site.consents.read(NAME).status.refusals
+    assert privacy_ledgers.read_missing([f"args: {one}" for one in refusals]) is None
+    OwnerPage(site.root).press(action)
+    assert site.known.epsilon(1e-5) == pytest.approx(spent, abs=0.01)
+    assert not site.consents.check(work, NOW).unmet
+    site.train(site.start(**SECOND))
+
+
+def test_the_commands_take_the_agents_directory(site, tmp_path, capsys):
+    for words in (["limit", "3"], ["old-noise", "accept"], ["show"]):
+        assert main(["privacy", *words, f"--out={site.root}"]) == 0
+        assert main(["privacy", *words, f"--out={tmp_path}"]) == 1
+        assert "not the directory of an agent" in capsys.readouterr().err
+    assert list_limits(site) == [3]

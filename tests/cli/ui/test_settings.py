@@ -1,0 +1,60 @@
+"""The form knows the owner's files, keeps what was tried, and can be corrected."""
+
+import pytest
+
+from fedoperator.api.consent import CheckReport
+from fedoperator.cli.commands.consent.request_form import FieldError
+from fedoperator.sites.audit import log
+from tests.support.sites.offers import NOW, PINNED
+from tests.support.sites.owner_forms import OwnerPage, a_ticket_recipe, write_tickets
+from tests.support.sites.owner_page import NAME, UID, site
+
+__all__ = ["site"]  # a fixture
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture
+def page(site) -> OwnerPage:
+    site.command("limit", 4)
+    site.consents.check(a_ticket_recipe(), NOW)
+    return OwnerPage(site.root)
+
+
+def test_allow_refuses_a_column_or_a_file_that_the_folder_lacks(site, page, tmp_path):
+    data = write_tickets(tmp_path / "data")
+    with pytest.raises(FieldError, match="customer_nr, but found") as raised:
+        page.press("allow", data=data, person="customer_nr")
+    assert raised.value.field == "person"
+    (data / "test.csv").unlink()
+    with pytest.raises(FieldError, match=r"lacks test\.\*, such as test\.csv"):
+        page.press("allow", person="customer_no")
+    assert site.consents.read(NAME).spec.allow is None
+
+
+def test_a_new_server_offers_the_settings_of_the_trial(site, page, tmp_path):
+    data = write_tickets(tmp_path / "data", "Text,Queue,kunde")
+    typed = {"person": "kunde", "column_text": "Text", "labels": "Karte=cards"}
+    with site.folder.lock():
+        page.press("try", data=data, share="on", **typed)
+    tried = site.consents.read(NAME).spec.check
+    assert tried.share
+    about = {"training": "digits", "participant": "hospital-a", "uid": UID, "image": PINNED}
+    log.append(site.root, "trial", about | {"data": str(data), "give": tried.give.to_dict()})
+    site.consents.update_status(NAME, check=CheckReport(id=tried.id, state="Passed"))
+    page.server.follow_trials()
+    assert "The trial has passed" in page.read()
+    page.server.keep_draft(page.find_form("allow") | {"labels": ""})
+    assert "with other settings" in page.read()
+
+    OwnerPage(site.root).press("allow")
+    assert site.consents.read(NAME).spec.give.to_dict() == tried.give.to_dict()
+
+
+def test_changing_settings_neither_ends_nor_widens_the_consent(site, page, tmp_path):
+    page.press("allow", data=write_tickets(tmp_path / "data"), one_each="on", until="2999-01-31")
+    spec = site.consents.read(NAME).spec
+    site.consents.save(NAME, spec.replace(allow=(allow := spec.allow.replace(roles=["Train"]))))
+    page.press("change", one_each="", person="customer_no")
+    spec = site.consents.read(NAME).spec
+    assert (spec.allow, spec.give.person.column) == (allow, "customer_no")

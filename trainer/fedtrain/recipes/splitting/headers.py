@@ -1,0 +1,98 @@
+"""`python -m fedtrain.recipes.splitting.headers`: tells an owner's page which columns files have.
+
+Standard input has the arguments of `inspect` as JSON, and standard output gets its result.
+"""
+
+import itertools
+import json
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from fedtrain.contract import DOCUMENT_ROLE
+from fedtrain.errors import FedtrainError
+from fedtrain.recipes.data import DataOptions, files
+from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.sft.encoder import ExampleEncoder
+from fedtrain.recipes.splitting import readers
+from fedtrain.recipes.token_classification import conll
+
+_MAX_FILES = 20
+_TABLES = (*files.DELIMITED, ".parquet", ".xlsx")
+
+
+class _AnyExampleReader(readers.GenerationReader):
+    def _prepare(self) -> tuple[Any, Any]:
+        return ExampleEncoder.shapes, super()._prepare()[1]
+
+
+_READERS: dict[str, type[readers.Reader]] = {
+    "SFT": _AnyExampleReader,
+    "TextClassification": readers.ClassificationReader,
+    "TokenClassification": readers.TaggingReader,
+}
+
+
+def inspect(
+    *,
+    recipe: str,
+    folder: str,
+    patterns: Sequence[str],
+    columns: Sequence[tuple[str, str]],
+    labels: Sequence[str],
+    encoding: str | None,
+) -> dict[str, object]:
+    """Read the start of the first files as the recipe would, with a role and name in `columns`.
+
+    Returns:
+        Those that apply of: the `files`; the patterns that are `unmatched`; the `columns` of the
+        first file, and whether it `is_table`; the `mistake` of a file that lacks a column, and the
+        column's `role`; the `problem` that has ended the reading.
+    """
+    found: dict[str, object] = {}
+    columns = [(role, name) for role, name in columns if role != DOCUMENT_ROLE]
+    try:
+        matches = {pattern: _match(Path(folder), pattern) for pattern in patterns}
+        names = list(dict.fromkeys(itertools.chain(*matches.values())))
+        found |= {"files": names, "unmatched": [one for one in matches if not matches[one]]}
+        options = DataOptions(
+            files=(),
+            columns={role: name for role, name in columns if role != "context"},
+            context=tuple(name for role, name in columns if role == "context"),
+            for_owner=True,
+            encoding=encoding,
+        )
+        reader = _READERS[recipe](options, labels)
+        for name in names[:_MAX_FILES]:
+            found = _read_header(reader, Path(folder, name), columns) | found
+    except (FedtrainError, OSError) as error:
+        found["problem"] = str(error)
+    return found
+
+
+def _match(folder: Path, pattern: str) -> list[str]:
+    try:
+        return files.find_files(folder, [pattern], "the files", conll.EXTENSIONS)
+    except FedtrainError as error:
+        if error.reason != "NoDataFiles":
+            raise
+        return []
+
+
+def _read_header(
+    reader: readers.Reader, path: Path, columns: Sequence[tuple[str, str]]
+) -> dict[str, object]:
+    found: dict[str, object] = {"is_table": path.suffix.lower() in _TABLES}
+    try:
+        records = reader.list_records(path, [])
+        names = next((record.names for record in records if record.names), ())
+    except readers.ColumnMissingError as error:
+        names, present = error.names, set(map(normalize_name, error.names))
+        absent = (role for role, name in columns if normalize_name(name) not in present)
+        found |= {"mistake": str(error), "role": next(absent, "")}
+    return found | {"columns": [name.strip() for name in names if name.strip()]}
+
+
+if __name__ == "__main__":
+    json.dump(inspect(**json.load(sys.stdin)), sys.stdout)
