@@ -11,7 +11,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.site import SiteTraining
 from fedoperator.api.training import Training
 from fedoperator.local import console
-from fedoperator.report import forms, page, training_list
+from fedoperator.report import forms, page, sites_section, training_list
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
 from fedoperator.runtime.local_figures import LocalFigures
@@ -63,6 +63,9 @@ def test_a_wait_for_consent_is_no_alarm() -> None:
     assert 'class="badge info">Waiting for consent' in shown
     assert 'class="notice bad"' not in shown
     assert "ConsentMissing" not in shown.partition("</header>")[0]
+    asked = SiteTraining(name="digits", uid="uid-1", activity="init 0: ConsentMissing")
+    site = SiteView(name="north", state="Connected", trainings=[asked])
+    assert "waiting for consent" in sites_section.render([site], has_ended=False)
 
 
 def test_a_site_that_was_asked_before_its_first_task_is_named() -> None:

@@ -43,6 +43,8 @@ def render(sites: Sequence[SiteView], *, has_ended: bool) -> Raw:
 
 
 def _render_cell(text: str, column: str, has_ended: bool) -> Cell:
+    if column == "activity" and text.partition(": ")[2] == "ConsentMissing":
+        return "waiting for consent"
     if text == "-" or not (column == "consent" or (column == "state" and not has_ended)):
         return text
     return widgets.badge(text, _TONES.get(text, "warn"))
