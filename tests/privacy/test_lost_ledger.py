@@ -28,6 +28,8 @@ from fedtrain.privacy import accounting, gaps, ledger
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.rounds.simulator import a_cluster, a_training, with_a_budget
 from tests.support.sites.ledger_site import site
+from tests.support.sites.offers import NOW
+from tests.support.sites.owner_forms import OwnerPage
 from tests.support.sites.privacy_limits import BUDGET, offer
 
 __all__ = ["site"]
@@ -123,6 +125,21 @@ def test_a_site_waits_for_its_owner(site, model, given, is_running, verb, spent)
     entry = [one for one in log.read_entries(site.root) if one["event"] != "limit set"][-1]
     assert (offer().task.uid if is_running else UIDS["spring"]) in sentences.describe(entry)
     assert sentences.is_warning(entry) == (not spent)
+
+
+@pytest.mark.processes
+def test_a_new_site_charges_the_models_earlier_training_on_its_page(site, model):
+    model.pass_on("spring", "north", shares_noise=True)
+    assert model.offer_to(site)
+    page = OwnerPage(site.root)
+    work = offer(budget=BUDGET, participant="north", model=model.exchange.model)
+    page.server.consents.check(work, NOW)
+    page.press("allow")
+    page.server.consents.check(work, NOW)
+    page.press("charge", limit=page.find_form("charge")["limit-needed"])
+    assert not model.offer_to(site)
+    assert [one.training for one in site.known.shared] == ["spring"]
+    site.train(site.start(participant="north"))
 
 
 def test_a_backup_from_the_middle_of_an_earlier_training_needs_its_last_rounds(site, model):

@@ -34,3 +34,10 @@ def test_only_a_column_that_the_recipe_would_miss_is_a_mistake(
     )
     assert (found["files"], found["unmatched"]) == ([name], ["../*"])
     assert (found.get("role"), found.get("problem")) == (role, None)
+
+
+def test_flat_json_lines_are_a_table_with_their_own_spelling(tmp_path):
+    (tmp_path / "a.jsonl").write_text('{"Text": "a", "label": "b"}\n\n{"customer_no": 1}\n')
+    asked = {"patterns": ["a.*"], "columns": [], "labels": ["b"], "encoding": None}
+    found = headers.inspect(recipe=CLASSIFY, folder=str(tmp_path), **asked)
+    assert (found["is_table"], found["columns"]) == (True, ["Text", "label", "customer_no"])

@@ -14,6 +14,7 @@ from fedtrain.contract import DOCUMENT_ROLE
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
 from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.decoding import BLOCK
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.splitting import readers
 from fedtrain.recipes.token_classification import conll
@@ -91,7 +92,23 @@ def _read_header(
         names, present = error.names, set(map(normalize_name, error.names))
         absent = (role for role, name in columns if normalize_name(name) not in present)
         found |= {"mistake": str(error), "role": next(absent, "")}
+    if path.suffix.lower() in files.JSON and (keys := _list_flat_keys(path)):
+        names, found["is_table"] = keys, True
     return found | {"columns": [name.strip() for name in names if name.strip()]}
+
+
+def _list_flat_keys(path: Path) -> list[str]:
+    """The keys at the start of JSON Lines as the file spells them, unless objects are nested."""
+    try:
+        with path.open(encoding="utf-8-sig") as file:
+            lines = file.read(BLOCK).split("\n")
+            whole = lines[:-1] if file.read(1) else lines
+        records = [json.loads(line) for line in whole if line.strip()]
+    except ValueError:  # another layout or encoding, for which the reader's names serve
+        return []
+    if all(isinstance(one, dict) and dict not in map(type, one.values()) for one in records):
+        return list(dict.fromkeys(itertools.chain(*records)))
+    return []
 
 
 if __name__ == "__main__":
