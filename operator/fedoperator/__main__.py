@@ -72,7 +72,12 @@ class Operator:
         self._queue = queue = WorkQueue(reconciler.reconcile, metrics=metrics)
         loop = asyncio.get_running_loop()
         self._watch = TrainingInformer(
-            config, queue.enqueue, loop, settings.namespace, queue.enqueue_deleted
+            config,
+            queue.enqueue,
+            loop,
+            settings.namespace,
+            queue.enqueue_deleted,
+            lambda key: queue.enqueue(key, urgent=True),
         )
         self._rbac = RbacCheck(
             session,

@@ -55,3 +55,10 @@ def test_a_trainings_new_spec_or_deletion_triggers_a_reconcile_and_its_status_do
     assert predicates.needs_reconcile(training(1))
     assert predicates.needs_reconcile(training(None))
     assert predicates.needs_reconcile(training(2, deletionTimestamp="2026-01-01T00:00:00Z"))
+
+
+def test_only_the_end_of_a_task_at_a_site_skips_the_pause():
+    running, ended = a_job(ready=1), a_job(a_condition("SuccessCriteriaMet"))
+    assert not predicates.is_urgent(ended)
+    running["spec"]["managedBy"] = ended["spec"]["managedBy"] = "fedtrain.dev/site"
+    assert [predicates.is_urgent(job) for job in (running, ended)] == [False, True]

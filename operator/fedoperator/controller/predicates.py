@@ -1,6 +1,7 @@
 """Decides which watch events make the operator reconcile a training."""
 
 from fedoperator.resources import job_status
+from fedoperator.resources.labels import is_remote
 from fedoperator.resources.metadata import View, is_deleting
 
 
@@ -9,6 +10,11 @@ def needs_reconcile(training: View) -> bool:
     neither labels nor annotations."""
     observed = (training.get("status") or {}).get("observedGeneration")
     return observed != training["metadata"].get("generation") or is_deleting(training)
+
+
+def is_urgent(job: View) -> bool:
+    """Whether a site has finished this task. Like a resident pod, it may wait for the next."""
+    return is_remote(job) and job_status.is_finished(job) and not is_deleting(job)
 
 
 def job_facts(job: View) -> frozenset[str]:

@@ -17,7 +17,8 @@ from fedoperator.resources.metadata import get_label
 
 
 class TrainingInformer(Informer):
-    """Calls `on_change`, or `on_delete` if given, with a training's key in the thread of `loop`."""
+    """Calls `on_change`, or `on_delete` or `on_urgent` if given, with a training's key in the
+    thread of `loop`."""
 
     def __init__(
         self,
@@ -26,6 +27,7 @@ class TrainingInformer(Informer):
         loop: asyncio.AbstractEventLoop,
         namespace: str = "",
         on_delete: Callable[[Key], None] | None = None,
+        on_urgent: Callable[[Key], None] | None = None,
     ) -> None:
         watches = (
             WatchSpec(GROUP, VERSION, training_api.PLURAL, self._on_training),
@@ -34,6 +36,7 @@ class TrainingInformer(Informer):
         super().__init__(configuration, loop, namespace, watches)
         self._on_change = on_change
         self._on_delete = on_delete or on_change
+        self._on_urgent = on_urgent or on_change
         self._live_uids: dict[Key, set[str]] = {}
         """Key → uids of the trainings of that name; two if the deletion of the old one is reported
         after the creation of the new one. Jobs of other trainings are ignored, because garbage
@@ -76,4 +79,7 @@ class TrainingInformer(Informer):
         if type in (None, "DELETED") or (memo["facts"] and memo["facts"] != previous):
             key = (namespace or "", get_label(body, TRAINING_LABEL) or "")
             if key in self._live_uids:
-                self._loop.call_soon_threadsafe(self._on_change, key)
+                is_urgent = type == "MODIFIED" and predicates.is_urgent(body)
+                self._loop.call_soon_threadsafe(
+                    self._on_urgent if is_urgent else self._on_change, key
+                )

@@ -52,7 +52,7 @@ class ClusterNotices:
 
     async def run(self) -> None:
         """List the trainings after each event, until cancelled."""
-        await keep_listing(self._refresh, self._dirty, MIN_LIST_INTERVAL)
+        await keep_listing(self._refresh, self._dirty, lambda: MIN_LIST_INTERVAL)
 
     async def _refresh(self) -> None:
         self._dirty.clear()

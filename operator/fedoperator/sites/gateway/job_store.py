@@ -28,8 +28,9 @@ from fedoperator.sites.gateway import events
 from fedoperator.sites.gateway.errors import RequestError, unstored_keys_error
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore, get_task
 
-MIN_LIST_INTERVAL = 0.5
-"""Minimum seconds between lists, for when the operator creates or deletes many Jobs."""
+PAUSE_PER_OBJECT, LONGEST_PAUSE = 0.01, 0.5
+"""Seconds between lists, for when the operator creates or deletes many Jobs. Few objects get a
+short pause, because each task of a short round would wait for it."""
 
 RETRY_DELAY = 3.0
 """Seconds after which the gateway repeats a failed list of all objects."""
@@ -44,7 +45,7 @@ _log = logging.getLogger(__name__)
 
 
 async def keep_listing(
-    refresh: Callable[[], Awaitable[None]], dirty: asyncio.Event, min_interval: float
+    refresh: Callable[[], Awaitable[None]], dirty: asyncio.Event, pause: Callable[[], float]
 ) -> None:
     """Call `refresh`, which may raise ClusterError, whenever `dirty` is set, until cancelled."""
     while True:
@@ -54,7 +55,7 @@ async def keep_listing(
             _log.warning("failed to list", extra={"reason": error.reason, "error": str(error)})
             await asyncio.sleep(RETRY_DELAY)
         else:
-            await asyncio.sleep(min_interval)
+            await asyncio.sleep(pause())
             await events.wait_for(dirty, RESYNC_PERIOD)
 
 
@@ -134,7 +135,10 @@ class JobTaskStore(TaskStore):
 
     async def run(self) -> None:
         """List all objects after each event, until the task is cancelled."""
-        await keep_listing(self.refresh, self._dirty, MIN_LIST_INTERVAL)
+        await keep_listing(self.refresh, self._dirty, self._choose_pause)
+
+    def _choose_pause(self) -> float:
+        return min(LONGEST_PAUSE, PAUSE_PER_OBJECT * (1 + len(self._jobs) + len(self.sites)))
 
     async def refresh(self) -> None:
         """List the remote Jobs and the FederatedSites. Raises ClusterError."""
