@@ -71,18 +71,20 @@ spec:
                 description: Lets the site propose its keys once. `fedtrain site invite` writes it,
                   and `fedtrain run` or `fedtrain apply` registers the keys.
                 properties:
-                  number:
-                    description: Counts the site's invitations, so that an old manifest cannot undo
-                      a newer one.
-                    maximum: 1000000
-                    minimum: 1
-                    type: integer
                   digest:
                     description: SHA-256 digest of the invitation's token.
                     example: sha256:0000000000000000000000000000000000000000000000000000000000000000
                     maxLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     title: SHA-256 of a site's key
+                    type: string
+                  issuedAt:
+                    description: Orders the site's invitations, so that `fedtrain apply` can refuse
+                      an outdated manifest.
+                    example: '2027-06-30T00:00:00Z'
+                    format: date-time
+                    maxLength: 35
+                    title: time
                     type: string
                   expiresAt:
                     description: When the gateway stops accepting the token.
@@ -97,8 +99,8 @@ spec:
                       adds a key again.
                     type: boolean
                 required:
-                - number
                 - digest
+                - issuedAt
                 - expiresAt
                 type: object
               publicKey:

@@ -4498,8 +4498,8 @@ spec:
               fieldPath: .scheduling.queueName
             - rule: '!has(self.privacy) || !has(self.privacy.rehearsal) || !self.privacy.rehearsal
                 || !(self.participants.exists(p, has(p.site)))'
-              message: a rehearsal's keys protect nobody, so no site can take part; have each participant
-                run `fedtrain keys make`, set their roster, and remove rehearsal
+              message: a rehearsal's keys protect nobody, so no site can take part; add sites with
+                `fedtrain site invite`, which replaces the roster and removes rehearsal
               fieldPath: .privacy.rehearsal
             - rule: has(self.quorum.deadline) || !(self.participants.exists(p, has(p.site)))
               message: is missing; a site can be offline for a long time, so set one such as 3h

@@ -37,7 +37,7 @@ WRONG = pytest.mark.parametrize(
         (a_site(keys=[KEY, KEY]), "is already used in spec.keys[0]", "Duplicate"),
         (
             a_site(url="x"),
-            "spec.url: no such field; remove it, or use one of keys",
+            "spec.url: no such field; remove it, or use one of invitation, keys, publicKey",
             "unknown field",
         ),
         (a_site(name="1a"), f'metadata.name: "1a" {NAME}', f"metadata.name: 1a {NAME}"),

@@ -87,3 +87,12 @@ VALUES = st.recursive(
 def test_any_value_is_read_again(document: dict, field: str, value: object) -> None:
     text = yaml_text.replace_field(dump_yaml(document), field, value)
     assert yaml_text.load_documents(text) == [document | {field: value}]
+
+
+def test_nested_fields_and_further_documents_leave_other_lines_alone():
+    text = "# top\r\na:\r\n  b: 1  # stays\r\n  c: |\r\n    x\r\n  # about d\r\n  d: [1]\r\n"
+    text += "---\r\n---\r\ne: 2"
+    wanted = [{"a": {"b": 1, "d": [1], "f": "1e3"}}, {"e": 3}, {"g": 4}]
+    assert yaml_text.replace_documents(text, wanted).replace("\r", "") == (
+        "# top\na:\n  b: 1  # stays\n  # about d\n  d: [1]\n  f: '1e3'\n---\n---\ne: 3\n---\ng: 4\n"
+    )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fedoperator.api.privacy import Privacy
 from fedoperator.api.training import Training
 from fedoperator.forecast import dry_run
 from fedoperator.resources import volumes
@@ -108,6 +109,13 @@ def test_another_kind_of_model_is_refused_with_the_field(classifier, changes, fi
     problem = continuation.find_problem(a_training(**CLASSIFIER | changes).spec, classifier)
     assert problem.reason == "EarlierModelMismatch"
     assert field in problem.message
+
+
+def test_only_a_rehearsal_continues_from_a_rehearsal(classifier):
+    spec = classifier.spec.replace(privacy=Privacy.model_construct(rehearsal=True))
+    rehearsal = classifier.replace(spec=spec)
+    assert "was a rehearsal" in continuation.find_problem(classifier.spec, rehearsal).message
+    assert continuation.find_problem(spec, rehearsal) is None
 
 
 def test_settings_that_leave_the_model_alone_may_change(classifier):

@@ -65,11 +65,11 @@ class SiteInvitation(Model):
     """Lets the site propose its keys once. `fedtrain site invite` writes it, and `fedtrain run` or
     `fedtrain apply` registers the keys."""
 
-    number: Annotated[int, Field(ge=1, le=10**6)]
-    """Counts the site's invitations, so that an old manifest cannot undo a newer one."""
-
     digest: Key
     """SHA-256 digest of the invitation's token."""
+
+    issued_at: Timestamp
+    """Orders the site's invitations, so that `fedtrain apply` can refuse an outdated manifest."""
 
     expires_at: Timestamp
     """When the gateway stops accepting the token."""
@@ -247,8 +247,8 @@ RULES = (
         cel="!has(self.privacy) || !has(self.privacy.rehearsal) || !self.privacy.rehearsal || "
         f"!({_HAS_SITE})",
         check=lambda spec: not (spec.is_rehearsal and _has_site(spec)),
-        message="a rehearsal's keys protect nobody, so no site can take part; have each "
-        "participant run `fedtrain keys make`, set their roster, and remove rehearsal",
+        message="a rehearsal's keys protect nobody, so no site can take part; add sites with "
+        "`fedtrain site invite`, which replaces the roster and removes rehearsal",
     ),
     Rule(
         field="quorum.deadline",

@@ -4,9 +4,11 @@ import argparse
 import json
 import re
 import textwrap
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from fedoperator.api import base
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 
 Commands = Any
@@ -123,3 +125,9 @@ def parse_address(text: str) -> tuple[str, int]:
     if found is None or not 0 < int(found[2]) < 65536:
         raise argparse.ArgumentTypeError(f"{text!r} is not HOST:PORT, like 127.0.0.1:8443")
     return found[1].strip("[]"), int(found[2])
+
+
+def parse_duration(text: str) -> timedelta:
+    if len(text) < 2 or not re.match(base.DURATION_PATTERN, text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration; use a value like 90s or 10m")
+    return base.parse_duration(text)

@@ -1,10 +1,12 @@
 """Creates or updates trainings and sites on a cluster."""
 
+from http import HTTPStatus
+
 from fedoperator.api import site
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.client import changes
-from fedoperator.client.kube import Document, KubeClient
+from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.client.training_reader import ClusterSource
 from fedoperator.common.errors import UsageError
 
@@ -14,19 +16,45 @@ _STRICT = {"fieldValidation": "Strict"}
 
 def apply_site(server: KubeClient, document: Document, dry_run: bool) -> list[str] | None:
     """Create a FederatedSite or update its keys. Returns the changes, or None if it is new."""
+    try:
+        return _write_site(server, document, dry_run)
+    except ApiError as error:
+        if error.status != HTTPStatus.CONFLICT:
+            raise
+    return _write_site(server, document, dry_run)  # the gateway has just written its status
+
+
+def _write_site(server: KubeClient, document: Document, dry_run: bool) -> list[str] | None:
     metadata = {**document["metadata"], "namespace": server.namespace}
     existing = server.read(server.resource_path(site.PLURAL, metadata["name"]))
     if existing is None:
         if not dry_run:
-            server.post(server.resource_path(site.PLURAL), {**document, "metadata": metadata})
+            server.post(
+                server.resource_path(site.PLURAL), {**document, "metadata": metadata}, **_STRICT
+            )
         return None
+    if _is_outdated(*(site.SiteSpec.model_validate(one["spec"]) for one in (document, existing))):
+        name = metadata["name"]
+        raise UsageError(
+            f"site {name} was invited or has joined since this file was written, so applying it "
+            f"could restore an old key; use the newer file, or the spec in `kubectl get feds {name}"
+            " -o yaml`"
+        )
     lines = [
         changes.format_change(*change)
         for change in changes.diff(existing["spec"], document["spec"])
     ]
     if lines and not dry_run:
-        server.replace({**existing, "spec": document["spec"]}, site.PLURAL)
+        server.replace({**existing, "spec": document["spec"]}, site.PLURAL, **_STRICT)
     return lines
+
+
+def _is_outdated(given: site.SiteSpec, stored: site.SiteSpec) -> bool:
+    """Whether `given` would give access that a later invitation has ended."""
+    old, new = given.invitation, stored.invitation
+    if new is None or not (given.keys or given.open_invitation):
+        return False
+    return old is None or (old.issued_at, old.used) < (new.issued_at, new.used)
 
 
 def apply_training(

@@ -1,5 +1,9 @@
 """Reads and validates a manifest: a FederatedTraining and its participants' FederatedSites."""
 
+import contextlib
+import copy
+import fcntl
+import os
 import pathlib
 import sys
 from collections.abc import Iterator, Sequence
@@ -12,6 +16,7 @@ from fedoperator.api.validation import validate
 from fedoperator.client import cluster_fields
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UsageError
+from fedoperator.common.files import write_atomic
 from fedoperator.common.yaml_text import UnreadableError as UnreadableError
 from fedoperator.verdicts import direction
 
@@ -33,7 +38,10 @@ _NO_TRAINING = f"no {KIND} in it; write kind: {KIND} and apiVersion: {API_VERSIO
 
 def parse_resources(text: str) -> list[dict[str, Any]]:
     """The trainings and sites in a YAML text. Raises UnreadableError if there are none."""
-    found = yaml_text.read(text)
+    return _select_resources(yaml_text.read(text))
+
+
+def _select_resources(found: list[Any]) -> list[dict[str, Any]]:
     if not found:
         raise UnreadableError(f"is empty; write a {KIND} into it")
     resources = [document for document in found if _is_resource(document, len(found))]
@@ -84,11 +92,60 @@ class Manifest:
     training: dict[str, Any]
     sites: list[dict[str, Any]]
 
+    def check(self, path: object, *, for_cluster: bool = False) -> None:
+        """Raise UsageError listing every problem."""
+        judged = format_problems([self.training, *self.sites], for_cluster=for_cluster)
+        if lines := [f"{path}: {line}" for _, messages in judged for line in messages]:
+            raise UsageError("\n".join(lines))
+
+    def set_site(self, name: str, spec: dict[str, Any]) -> None:
+        """Replace the spec of a FederatedSite, or add the site."""
+        if (found := next((one for one in self.sites if name_of(one) == name), None)) is None:
+            found = {"apiVersion": API_VERSION, "kind": site.KIND, "metadata": {"name": name}}
+            self.sites.append(found)
+        found["spec"] = spec
+
+    def read_sites(self) -> dict[str, site.SiteSpec]:
+        return parse_sites(self.sites)
+
+
+def parse_sites(documents: Sequence[dict[str, Any]]) -> dict[str, site.SiteSpec]:
+    """The specs of the valid FederatedSites, by name."""
+    valid = (one for one in documents if not validate.check_site(one))
+    return {one["metadata"]["name"]: site.SiteSpec.model_validate(one["spec"]) for one in valid}
+
 
 def load(path: str) -> Manifest:
     """Read a file with exactly one training, and its sites. Raises UnreadableError if it is
     unreadable or has no training, and UsageError if it has several."""
-    found = parse_resources(read_text(path))
+    return _collect(parse_resources(read_text(path)))
+
+
+@contextlib.contextmanager
+def edit(path: pathlib.Path) -> Iterator[Manifest]:
+    """Like `load`, but saves changes to the documents, and sites that are appended, if the block
+    succeeds. Commands take turns, because a run may register a key while a site is invited."""
+    read_text(str(path))  # for its errors
+    path = path.resolve()
+    lock = os.open(path.parent, os.O_RDONLY)
+    try:
+        with contextlib.suppress(OSError):  # some network file systems have no such locks
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        text = read_text(str(path))
+        documents = yaml_text.read(text)
+        found = _collect(_select_resources(documents))
+        before, known = copy.deepcopy(found), len(found.sites)
+        yield found
+        if found != before:
+            text = yaml_text.replace_documents(text, documents + found.sites[known:])
+            write_atomic(path, text, durable=True, mode=path.stat().st_mode & 0o777)
+    except OSError as error:
+        raise UsageError(f"{error.filename or path}: {error.strerror}") from error
+    finally:
+        os.close(lock)
+
+
+def _collect(found: list[dict[str, Any]]) -> Manifest:
     trainings = _filter_trainings(found)
     if len(trainings) != 1:
         for document in trainings:
@@ -109,10 +166,7 @@ def load_valid(path: str, *, for_cluster: bool = True) -> Manifest:
         found = load(path)
     except (UnreadableError, UsageError) as reason:
         raise UsageError(f"{path}: {reason}") from reason
-    judged = format_problems([found.training, *found.sites], for_cluster=for_cluster)
-    lines = [line for _, messages in judged for line in messages]
-    if lines:
-        raise UsageError("\n".join(f"{path}: {line}" for line in lines))
+    found.check(path, for_cluster=for_cluster)
     return found
 
 

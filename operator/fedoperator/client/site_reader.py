@@ -13,7 +13,7 @@ from fedoperator.client.training_reader import ClusterSource, LocalSource, Sourc
 from fedoperator.common.errors import UsageError
 from fedoperator.report import sites_table
 from fedoperator.report.sites_table import Sites, SiteView, StoredSite
-from fedoperator.runtime.gateway import site_status_file
+from fedoperator.runtime.gateway import invitation_files, site_status_file
 from fedoperator.runtime.gateway.gateway_process import KEYS_FILE
 from fedoperator.runtime.run_directory import RunDir
 
@@ -31,8 +31,13 @@ def read_folder(folder: RunDir) -> Sites | None:
     except (OSError, ValueError, TypeError) as error:
         raise UsageError(f"{path} cannot be read: {error}") from error
     statuses = site_status_file.read(folder)
+    invited = invitation_files.read_invited(folder.root)
     stored = {
-        name: StoredSite(status=statuses.get(name) or SiteStatus(), has_keys=bool(digests))
+        name: StoredSite(
+            status=statuses.get(name) or SiteStatus(),
+            has_keys=bool(digests),
+            invitation=invited[name].open_invitation if name in invited else None,
+        )
         for name, digests in keys.items()
     }
     return Sites(
@@ -47,10 +52,13 @@ def read_cluster(server: "KubeClient") -> Sites:
         name = document["metadata"]["name"]
         try:
             status = SiteStatus.model_validate(document.get("status") or {})
+            spec = site_api.SiteSpec.model_validate(document["spec"])
         except pydantic.ValidationError as error:
             why = "this version of fedtrain cannot read its status; use a newer one"
             raise UsageError(f"{site_api.KIND} {name}: {why}") from error
-        stored[name] = StoredSite(status=status, has_keys=bool(document["spec"]["keys"]))
+        stored[name] = StoredSite(
+            status=status, has_keys=bool(spec.keys), invitation=spec.open_invitation
+        )
     return Sites(stored=stored, now=datetime.now(UTC))
 
 

@@ -1,12 +1,15 @@
 """Reads YAML the way kubectl does, and edits a field without losing the file's comments."""
 
+import contextlib
 import json
 import re
+import textwrap
+from collections.abc import Iterator
 from typing import Any
 
 import yaml
 
-_Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_Dumper: Any = type("_Dumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),), {})
 
 
 class UnreadableError(Exception):
@@ -46,8 +49,8 @@ class _Loader(yaml.SafeLoader):
         return int(given) if given.is_integer() and abs(given) < 1e21 else given
 
 
-_BOOL, _FLOAT, _INT, _TIMESTAMP = (
-    f"tag:yaml.org,2002:{name}" for name in ("bool", "float", "int", "timestamp")
+_BOOL, _FLOAT, _INT, _NULL, _TIMESTAMP = (
+    f"tag:yaml.org,2002:{name}" for name in ("bool", "float", "int", "null", "timestamp")
 )
 _Loader.yaml_implicit_resolvers = {
     first: [(tag, form) for tag, form in resolvers if tag not in (_TIMESTAMP, _FLOAT, _INT)]
@@ -65,6 +68,10 @@ _Loader.add_implicit_resolver(
     list("-+0123456789."),
 )
 _Loader.add_constructor(_FLOAT, _Loader.number)
+# Quote text like 12e4, which PyYAML reads as text, but kubectl and `_Loader` as a number.
+_Dumper.add_implicit_resolver(
+    _FLOAT, re.compile(r"^[-+]?[0-9._]+[eE][-+]?[0-9]+$"), list("-+0123456789.")
+)
 
 
 def load_documents(text: str) -> list[Any]:
@@ -134,25 +141,56 @@ def find_line(text: str, field: str) -> int:
 
 
 def replace_field(text: str, field: str, value: Any) -> str:
-    """Set a top-level field in a valid single-document text. The other fields keep their comments
-    and layout, unless the document is in flow style."""
-    (document,) = load_documents(text)
-    wanted = {**document, field: value}
-    root = yaml.compose(_replace_tabs(text), _Loader)
-    assert isinstance(root, yaml.MappingNode)
-    start = end = len(text)
-    for key, old in root.value:
-        if key.value == field:
-            start, end = key.start_mark.index, old.end_mark.index
-    # The parser counts trailing comments as part of a mapping, but they may be the next field's.
-    below = re.search(r"(\n(#.*)?)*\Z", text[start:end])
-    after = (below[0].lstrip("\n") if below else "") + text[end:].removeprefix("\n")
-    before = text[:start] if text[:start].endswith("\n") or not start else f"{text[:start]}\n"
-    changed = f"{before}{dump_yaml({field: value})}{after}"
-    try:
-        return changed if load_documents(changed) == [wanted] else dump_yaml(wanted)
-    except yaml.YAMLError:
-        return dump_yaml(wanted)
+    """Set a top-level field in a valid single-document text, as `replace_documents` does."""
+    (document,) = old = load_documents(text)
+    return _rewrite(text, old, [{**document, field: value}])
+
+
+def replace_documents(text: str, wanted: list[Any]) -> str:
+    """Change the documents of a valid text, and append further ones. Fields that stay the same keep
+    their comments and layout, unless their parent is in flow style."""
+    return _rewrite(text, load_documents(text), wanted)
+
+
+def _rewrite(text: str, old: list[Any], wanted: list[Any]) -> str:
+    text = _replace_tabs(text).removesuffix("\n") + "\n"
+    roots = [root for root in yaml.compose_all(text, _Loader) if root.tag != _NULL]
+    edits = [e for one in zip(roots, old, wanted, strict=False) for e in _list_edits(text, *one)]
+    for start, end, lines in reversed(edits):
+        text = text[:start] + lines + text[end:]
+    text = "---\n".join([text, *map(dump_yaml, wanted[len(old) :])])
+    with contextlib.suppress(yaml.YAMLError):  # an edit may have removed an anchor
+        if load_documents(text) == wanted:
+            return text
+    return "---\n".join(map(dump_yaml, wanted))
+
+
+def _list_edits(text: str, node: yaml.Node, old: Any, new: Any) -> Iterator[tuple[int, int, str]]:
+    """The ranges of lines to replace in a block mapping, in order."""
+    if not _is_block(node):
+        return
+    indent = " " * node.value[0][0].start_mark.column
+    for key, value in node.value:
+        name, start, end = key.value, key.start_mark.index - len(indent), _find_end(text, value)
+        if name not in new:
+            yield start, end, ""
+        elif _is_block(value) and isinstance(new[name], dict) and new[name]:
+            yield from _list_edits(text, value, old[name], new[name])
+        elif old[name] != new[name]:
+            yield start, end, textwrap.indent(dump_yaml({name: new[name]}), indent)
+    if added := {name: value for name, value in new.items() if name not in old}:
+        yield end, end, textwrap.indent(dump_yaml(added), indent)
+
+
+def _is_block(node: yaml.Node) -> bool:
+    return isinstance(node, yaml.MappingNode) and not node.flow_style
+
+
+def _find_end(text: str, node: yaml.Node) -> int:
+    """The end of a value's last line. A block's own end is after the next field's comments."""
+    if isinstance(node, yaml.CollectionNode) and not node.flow_style:
+        return _find_end(text, node.value[-1][1] if _is_block(node) else node.value[-1])
+    return text.index("\n", node.end_mark.index - 1) + 1
 
 
 def dump_yaml(document: Any) -> str:

@@ -1,5 +1,6 @@
 """The loop of `fedtrain run`: observe the processes, call `decide`, carry out its plan, wait."""
 
+import contextlib
 import math
 import os
 import shlex
@@ -13,8 +14,9 @@ from typing import Any
 
 from fedoperator.api.activity import Activity
 from fedoperator.api.round import FederatedRound, round_name
-from fedoperator.api.training import Training
-from fedoperator.client import site_reader
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.client import invited_sites, site_reader
+from fedoperator.client.manifest import Manifest
 from fedoperator.client.training_reader import LocalSource
 from fedoperator.common.errors import UsageError
 from fedoperator.local import (
@@ -39,7 +41,7 @@ from fedoperator.rounds import activity, resident_pods, training_status
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Plan
-from fedoperator.runtime import gpu_discovery, gpu_sharing, progress_files
+from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway import notice_files, site_offers
 from fedoperator.runtime.gateway.gateway_process import GatewayAddress, GatewayProcess
@@ -87,6 +89,7 @@ class RunOptions:
     gateway: GatewayAddress | None = None
     jobs: int | None = None
     quiet: bool = False
+    ui: bool = False
     claims: Mapping[str, Path] = field(default_factory=dict)
     secrets: Mapping[str, Path] = field(default_factory=dict)
     give_up_after: timedelta | None = timedelta(minutes=10)
@@ -115,19 +118,23 @@ def run(options: RunOptions) -> int:
     keys = validation.read_site_keys(options.sites)
     if options.gateway is not None:
         validation.check_sites(spec, keys)
-    with folder.lock():
+    with folder.lock(), contextlib.ExitStack() as cleanup:
         if is_project and is_new:  # the token caches can be decoded back into text
             (folder.root / ".gitignore").write_text("*\n")
         suspension = SuspensionWatcher(folder, options.file, in_file=spec.suspend)
         old = folder.read_training()
-        training = validation.validate_training(suspension.apply_to(options.document, old), old)
-        local_spec = site_offers.without_sites(training.spec) if options.gateway else training.spec
-        problems = list(machine.find_problems(local_spec))
-        if problems := problems + rosters.find_problems(local_spec, options.secrets):
-            raise UsageError("\n".join(problems))
-        training = earlier_run.pin(training, folder)
-        ledgers.carry_over(training, local_spec, machine)
+        training, local_spec = _prepare(options, machine, suspension, old)
         gateway = GatewayProcess(folder, options.gateway, keys) if options.gateway else None
+        given = Manifest(options.document, list(options.sites))
+        if gateway is not None:
+            cleanup.callback(gateway.stop, should_kill=lambda: False)
+            if old is None and invited_sites.is_incomplete(given):
+                if isinstance(joined := _wait_for_invited(options, gateway), int):
+                    return joined
+                given, options = joined, replace(options, document=joined.training)
+                training, local_spec = _prepare(options, machine, suspension, old)
+            gateway.roster = _find_roster(given, folder, is_new=old is None)
+        ledgers.carry_over(training, local_spec, machine)
         if training.spec.model.hub is not None and not training.status.terminal:
             training = _fetch_base_model(training, folder, options)
         folder.write_training(training)
@@ -135,6 +142,8 @@ def run(options: RunOptions) -> int:
         suspension.record()
         executor = Executor(folder, machine, options.jobs, gateway)
         executor.recover()
+        if options.ui:
+            print(cleanup.enter_context(page_server.serve(folder)), flush=True)
         output = console.create(quiet=options.quiet)
         executor.warn = suspension.warn = output.warn
         if gateway is not None:
@@ -169,6 +178,38 @@ def run(options: RunOptions) -> int:
                 executor.stop(should_kill=lambda: len(signals.received) > 1)
                 output.close()
                 tracking.stop(should_kill=lambda: bool(signals.received))
+
+
+def _prepare(
+    options: RunOptions, machine: Machine, suspension: SuspensionWatcher, old: Training | None
+) -> tuple[Training, TrainingSpec]:
+    """The training, and its spec without the participants at sites. Raises UsageError."""
+    training = validation.validate_training(suspension.apply_to(options.document, old), old)
+    local_spec = site_offers.without_sites(training.spec) if options.gateway else training.spec
+    problems = list(machine.find_problems(local_spec))
+    if problems := problems + rosters.find_problems(local_spec, options.secrets):
+        raise UsageError("\n".join(problems))
+    return earlier_run.pin(training, machine.folder), local_spec
+
+
+def _wait_for_invited(options: RunOptions, gateway: GatewayProcess) -> Manifest | int:
+    """The manifest with the keys of all invited sites, or the exit code after a signal."""
+    if options.file is None or not options.file.is_file():
+        raise UsageError("the keys of invited sites are written to FILE, so it must be a file")
+    output = Console(quiet=options.quiet)
+    gateway.info, gateway.warn = output.info, output.warn
+    with Signals() as signals:
+        if joined := SiteKeyWatcher(options.file, gateway).wait_for_invited(signals):
+            return joined
+    output.warn(f"stopped before all sites had joined; {RESUME_HINT}")
+    return 128 + signals.received[0]
+
+
+def _find_roster(given: Manifest, folder: RunDir, *, is_new: bool) -> str | None:
+    """A training keeps the roster that it has announced, even after a site was removed."""
+    is_invited = invited_sites.get_setting(given, invited_sites.MINIMUM) is not None
+    announced = notice_files.read_announcement(folder) if is_invited and not is_new else None
+    return (announced and announced.roster) or invited_sites.find_roster(given)
 
 
 def _fetch_base_model(training: Training, folder: RunDir, options: RunOptions) -> Training:

@@ -1,16 +1,18 @@
 """Follows the FederatedSites in the file of `fedtrain run --listen`, so that adding or removing a
-key takes effect without a restart."""
+key takes effect without a restart, and registers the keys of invited sites there."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from fedoperator.client import manifest
+from fedoperator.client import invited_sites, manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 from fedoperator.local import validation
+from fedoperator.runtime.gateway import invitation_files
 from fedoperator.runtime.gateway.gateway_process import GatewayProcess, SiteKeys
+from fedoperator.runtime.signals import Signals
 
 
 class SiteKeyWatcher:
@@ -20,8 +22,45 @@ class SiteKeyWatcher:
         self._file = file
         self._gateway = gateway
         self._stamp: Stamp = None
+        self._out = gateway.run_dir.root
+        self._registered: tuple[Stamp, Stamp] | None = None
 
     def poll(self) -> None:
+        """Register proposed keys, and follow the file. A fault in it must not end the training."""
+        try:
+            if (self._out / invitation_files.PROPOSALS_FILE).exists():
+                self._register()
+        except (UsageError, manifest.UnreadableError) as error:
+            self._gateway.warn(f"cannot register the keys of invited sites: {error}")
+        self._follow()
+
+    def wait_for_invited(self, signals: Signals) -> manifest.Manifest | None:
+        """Serve until the manifest is complete, and return it, or None after a signal. Raises
+        UsageError, also when an invitation expires."""
+        said = ""
+        while not signals.received:
+            if self._register():
+                found = manifest.load_valid(str(self._file), for_cluster=False)
+            self._follow()
+            self._gateway.poll()
+            if not invited_sites.is_incomplete(found):
+                return found
+            if (wait := invited_sites.describe_wait(found, self._file)) != said:
+                self._gateway.info(said := wait)
+            signals.wait(1.0)
+        return None
+
+    def _register(self) -> bool:
+        """Returns whether the file or the proposals have changed since the last call."""
+        stamps = read_stamp(self._file), read_stamp(self._out / invitation_files.PROPOSALS_FILE)
+        if stamps == self._registered:
+            return False
+        self._registered = stamps
+        for line in invited_sites.register(self._file, invitation_files.read_proposals(self._out)):
+            self._gateway.info(line)
+        return True
+
+    def _follow(self) -> None:
         """Read the file if it has changed. If it is not YAML, the keys stay as they are."""
         if (stamp := read_stamp(self._file)) == self._stamp:
             return
@@ -31,11 +70,14 @@ class SiteKeyWatcher:
         except manifest.UnreadableError as error:
             gateway.warn(f"{self._file}: {error}; the gateway still accepts the previous keys")
             return
-        keys, problems = collect_keys(list(filter(manifest.is_site, documents)))
+        sites = list(filter(manifest.is_site, documents))
+        keys, problems = collect_keys(sites)
         for problem in problems:
             gateway.warn(f"{self._file}: {problem}")
-        if changes := list(describe_changes(gateway.keys, keys)):
+        changes = list(describe_changes(gateway.keys, keys))
+        if keys != gateway.keys:
             gateway.set_keys(keys)
+        invitation_files.write_invited(self._out, manifest.parse_sites(sites))
         for change in changes:
             gateway.info(change)
 

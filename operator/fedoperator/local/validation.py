@@ -85,6 +85,7 @@ def check_sites(spec: TrainingSpec, keys: Mapping[str, Sequence[str]]) -> None:
     missing = [
         (
             f"spec.participants[{index}].site: the file has no FederatedSite {participant.site}; "
+            "run `fedtrain site invite`, or "
             "append the one printed by `fedtrain site run`, separated by ---"
         )
         for index, participant in enumerate(spec.participants)

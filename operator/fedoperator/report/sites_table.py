@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from fedoperator.api.site import SiteStatus, SiteTraining
+from fedoperator.api.site import SiteInvitation, SiteStatus, SiteTraining
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import join_first
@@ -18,10 +18,11 @@ HEADERS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredSite:
-    """A FederatedSite, as far as the table needs it."""
+    """A FederatedSite, as far as the table needs it. `invitation` is an unused one."""
 
     status: SiteStatus
     has_keys: bool = True
+    invitation: SiteInvitation | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +30,7 @@ class SiteView:
     """What is true about a site now.
 
     Args:
-        state: The stored state or its reason, or else Missing, Revoked or Disconnected.
+        state: The stored state or its reason, or else Missing, Invited, Revoked or Disconnected.
         problem: Why the site is not connected, with the remedy.
     """
 
@@ -102,6 +103,11 @@ class Sites:
             if self.is_local:
                 remedy = "append the one that `fedtrain site run` prints to the training's file"
             return "Missing", f"there is no FederatedSite of this name; {remedy}"
+        if not site.has_keys and site.invitation is not None:
+            if site.invitation.expires_at <= self.now:
+                return "Invited", "its invitation has expired; run `fedtrain site invite` again"
+            command = "fedtrain run" if self.is_local else "fedtrain apply"
+            return "Invited", f"it has not joined yet, for which `{command}` must be running"
         if not site.has_keys:
             return "Revoked", "its FederatedSite lists no key; add one to let it connect"
         status = site.status

@@ -37,6 +37,10 @@ def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
     if status.phase != "Succeeded" or status.global_model is None:
         message = f"{start} has no final model yet, because it is {status.phase}; let it finish"
         return Problem(reason="EarlierTrainingUnfinished", message=message)
+    if earlier.spec.is_rehearsal and not spec.is_rehearsal:
+        why = "whose throwaway keys did not protect the data in its model"
+        message = f"{start} was a rehearsal, {why}; remove model.from to train a new model"
+        return Problem(reason="EarlierModelMismatch", message=message)
     differences = [*_compare_bases(spec, earlier), *_compare_shapes(spec, earlier.spec)]
     if not differences:
         return None

@@ -48,11 +48,11 @@ def start(command: Command, marker: str, pass_fds: Sequence[int] = ()) -> subpro
             stderr=subprocess.STDOUT,
             start_new_session=True,
             pass_fds=pass_fds,
-            preexec_fn=_terminate_with_parent(os.getpid()),
+            preexec_fn=terminate_with_parent(os.getpid()),
         )
 
 
-def _terminate_with_parent(parent: int) -> Callable[[], None] | None:
+def terminate_with_parent(parent: int) -> Callable[[], None] | None:
     """On Linux, have the child get SIGTERM when we die; `fedtrain.launch` forwards it."""
     libc = _LIBC
     if libc is None:

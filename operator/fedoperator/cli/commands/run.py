@@ -1,13 +1,11 @@
 """`fedtrain run FILE --out DIR`: run a training on this machine."""
 
 import argparse
-import re
 import sys
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from fedoperator.api import base
 from fedoperator.cli import parsing
 from fedoperator.client import manifest
 from fedoperator.common.errors import UsageError
@@ -24,11 +22,11 @@ To resume after Ctrl-C or a crash, rerun the same command. DIR contains status.y
 globalModel.path is relative to DIR/exchange), rounds/ (one FederatedRound per round), logs/
 (script output) and exchange/ (models and updates).
 
-With --listen, participants that name a site train at that site. Append the FederatedSite printed
-by `fedtrain site run` to FILE, separated by ---. Changes to FederatedSites and participants apply
-without a restart. Sites keep working while this command is stopped, so run `fedtrain suspend DIR`
-first to stop them too. Rerunning a finished training serves its final model to the sites that
-lack it."""
+With --listen, participants that name a site train at that site. After `fedtrain site invite`, the
+run first waits until the sites have joined, and writes their keys and the roster's fingerprint to
+FILE. Changes to FederatedSites and participants apply without a restart. Sites keep working while
+this command is stopped, so run `fedtrain suspend DIR` first to stop them too. Rerunning a finished
+training serves its final model to the sites that lack it."""
 
 EPILOG = """\
 Recipes, and scripts that ask for GPUs in trainer.resources, get GPUs of their own and wait until
@@ -99,7 +97,7 @@ def add_parser(commands: parsing.Commands) -> None:
     parser.add_argument(
         "--give-up-after",
         metavar="TIME",
-        type=_parse_duration,
+        type=parsing.parse_duration,
         help="exit if the training stays blocked this long (default: 10m, or never with --listen)",
     )
     parser.add_argument(
@@ -111,7 +109,7 @@ def add_parser(commands: parsing.Commands) -> None:
     parser.add_argument(
         "--wait-for-sites",
         metavar="TIME",
-        type=_parse_duration,
+        type=parsing.parse_duration,
         default="10m",
         help=(
             "with --listen, how long sites may take to stop and to fetch the final model once the "
@@ -122,9 +120,13 @@ def add_parser(commands: parsing.Commands) -> None:
         "--tls-cert",
         metavar="FILE",
         type=Path,
-        help="TLS certificate (PEM) for --listen; required unless HOST is 127.0.0.1 or localhost",
+        help="TLS certificate (PEM) for --listen; required unless HOST is 127.0.0.1 or localhost "
+        "(default: the one from `fedtrain site invite`)",
     )
     parser.add_argument("--tls-key", metavar="FILE", type=Path, help="TLS private key (PEM)")
+    parser.add_argument(
+        "--ui", action="store_true", help="serve the page of `fedtrain ui` while the training runs"
+    )
     parser.set_defaults(act=run)
 
 
@@ -133,7 +135,8 @@ def run(options: argparse.Namespace) -> int:
     from fedoperator.local import runner
 
     try:
-        given, gateway = manifest.load(str(options.file)), _gateway_address(options)
+        given = manifest.load(str(options.file))
+        gateway = _gateway_address(options, given)
         return runner.run(
             runner.RunOptions(
                 document=given.training,
@@ -144,6 +147,7 @@ def run(options: argparse.Namespace) -> int:
                 out=options.out,
                 jobs=options.jobs,
                 quiet=options.quiet,
+                ui=options.ui,
                 wait_for_sites=options.wait_for_sites,
                 claims=dict(options.claim),
                 secrets=dict(options.secret),
@@ -160,8 +164,12 @@ def run(options: argparse.Namespace) -> int:
 _DEFAULT_GIVE_UP_AFTER = timedelta(minutes=10)
 
 
-def _gateway_address(options: argparse.Namespace) -> "GatewayAddress | None":
+def _gateway_address(
+    options: argparse.Namespace, given: manifest.Manifest
+) -> "GatewayAddress | None":
     """Combine --listen with the TLS flags. Raises UsageError if they are incomplete."""
+    from fedoperator.cli.commands.site.invite import certificates
+    from fedoperator.client import invited_sites
     from fedoperator.runtime.gateway.gateway_process import GatewayAddress
 
     # Keep symbolic links, because certbot and the kubelet renew a certificate by moving them.
@@ -169,12 +177,10 @@ def _gateway_address(options: argparse.Namespace) -> "GatewayAddress | None":
     if files and (len(files) < 2 or options.listen is None):
         raise UsageError("--tls-cert and --tls-key must be used together, and require --listen")
     if options.listen is None:
+        if url := invited_sites.get_setting(given, invited_sites.URL):
+            raise UsageError(f"its sites are invited to {url}; add --listen HOST:PORT")
         return None
+    if not files and invited_sites.get_setting(given, invited_sites.CA) == certificates.OWN_CA:
+        files = certificates.list_server_files(options.file.resolve().parent)
     host, port = options.listen
     return GatewayAddress(host=host, port=port, tls=(files[0], files[1]) if files else None)
-
-
-def _parse_duration(text: str) -> timedelta:
-    if len(text) < 2 or not re.match(base.DURATION_PATTERN, text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a duration; use a value like 90s or 10m")
-    return base.parse_duration(text)

@@ -99,7 +99,7 @@ class GatewayProcess:
     bound."""
 
     def __init__(self, run_dir: RunDir, address: GatewayAddress, keys: SiteKeys) -> None:
-        self._run_dir = run_dir
+        self.run_dir = run_dir
         self._tls = address.tls
         self._marker = str(run_dir.root / "gateway")
         processes.kill(self._marker)  # an earlier run's gateway may still use the address
@@ -123,7 +123,7 @@ class GatewayProcess:
 
     def set_keys(self, keys: SiteKeys) -> None:
         """Make the gateway accept exactly these keys."""
-        write_atomic(self._run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
+        write_atomic(self.run_dir.root / KEYS_FILE, json.dumps(keys, indent=1) + "\n")
         self.keys = keys
 
     def announce(self, training: Training) -> None:
@@ -133,7 +133,7 @@ class GatewayProcess:
         self._spec = training.spec
         announcement = Announcement.from_training(training, same_spec, self.roster)
         if announcement != self._announced:
-            notice_files.write_announcement(self._run_dir, announcement)
+            notice_files.write_announcement(self.run_dir, announcement)
             self._announced = announcement
 
     @property
@@ -163,12 +163,12 @@ class GatewayProcess:
     def _start(self) -> None:
         self._started = time.monotonic()
         fd, tls = self._socket.fileno(), self._tls
-        module = ["-P", "-m", "fedoperator.sites.gateway", str(self._run_dir.root), "--fd", str(fd)]
+        module = ["-P", "-m", "fedoperator.sites.gateway", str(self.run_dir.root), "--fd", str(fd)]
         files = ["--tls-cert", str(tls[0]), "--tls-key", str(tls[1])] if tls else []
         command = processes.Command(
             arguments=[sys.executable, *module, *files],
             environment=local_commands.inherited_env(),
-            folder=self._run_dir.root,
+            folder=self.run_dir.root,
             log=self._log,
         )
         try:

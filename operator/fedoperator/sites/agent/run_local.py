@@ -2,18 +2,20 @@
 
 import contextlib
 import signal
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from fedoperator.api.base import parse_duration
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
-from fedoperator.runtime import gpu_discovery
+from fedoperator.protocol.joining import Invitation
+from fedoperator.runtime import gpu_discovery, page_server
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import key_file, loop, storage
+from fedoperator.sites.agent import joining, key_file, loop, storage
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.consent.roster_check import IdentityFolder
@@ -35,7 +37,7 @@ class SiteOptions:
     """The options of `fedtrain site run`.
 
     Args:
-        url, name: The gateway's address and the site's name.
+        url, name: The gateway's address and the site's name, unless it joins or has joined.
         scripts: Where the trainers' commands run, unless a consent names another folder.
         ca: A file with the only CAs to trust, instead of the system's.
         jobs: How many ranks run at a time; by default one per core.
@@ -44,15 +46,17 @@ class SiteOptions:
             task gets new processes.
     """
 
-    url: str
-    name: str
-    scripts: Path
+    url: str | None
+    name: str | None
+    scripts: Path | None
     out: Path
     ca: Path | None = None
     jobs: int | None = None
     allow_all: bool = False
     identity: Path | None = None
     resident: str | None = None
+    invitation: Invitation | None = None
+    ui: bool = False
 
 
 def run(options: SiteOptions) -> int:
@@ -61,29 +65,36 @@ def run(options: SiteOptions) -> int:
     with contextlib.suppress(OSError):  # `lock` reports a folder that cannot be created
         # Logs quote data, so only this user may read a new folder.
         folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with folder.lock("fedtrain site run"):
+    with folder.lock("fedtrain site run"), contextlib.ExitStack() as cleanup:
         if folder.read_training() is not None:
             raise UsageError(f"--out {folder.root} belongs to `fedtrain run`; use another folder")
-        identity = None if options.identity is None else IdentityFolder(options.identity)
+        terminal, is_invited = Terminal(folder.root), options.identity is None
+        options = _join(options, joining.KeyFolder(folder.root), terminal)
+        url, name, scripts = options.url, options.name, options.scripts
+        assert url is not None
+        assert name is not None
+        assert scripts is not None
+        identity = None
+        if options.identity is not None:
+            identity = IdentityFolder(options.identity, is_invited=is_invited)
         storage.prepare(folder)
-        terminal = Terminal(folder.root)
         known = key_file.read(folder.root / "key", "remove it to have a new one generated")
         key = known or keys.generate_key()
-        client = GatewayClient(options.url, options.name, key, options.ca)
+        client = GatewayClient(url, name, key, options.ca)
         rotation = KeyRotation(
             path=folder.root / "key",
             key=key,
             use_key=client.use_key,
-            format_hint=lambda key: _format_hint(options.name, key),
+            format_hint=lambda key: _format_hint(name, key),
         )
         if known is None:
             key_file.write(folder.root / "key", key)
-            rotation.last_message = _format_hint(options.name, key)
+            rotation.last_message = _format_hint(name, key)
             terminal.log(rotation.last_message)
         own = {} if options.identity is None else {IDENTITY_SECRET: options.identity.resolve()}
         machine = Machine(
             folder=folder,
-            scripts=options.scripts.resolve(),
+            scripts=scripts.resolve(),
             claims={},
             secrets=own,
             runs_whole_training=False,
@@ -92,6 +103,9 @@ def run(options: SiteOptions) -> int:
         executor = Executor(folder, machine, options.jobs)
         executor.warn = terminal.log
         executor.recover()
+        if options.ui:
+            terminal.is_interactive = False  # the page asks instead
+            terminal.show(cleanup.enter_context(page_server.serve(folder)))
         with Signals() as signals:
             hub = None if options.resident is None else LocalHub(signals.wake)
             limit = parse_duration(options.resident or "0s").total_seconds()
@@ -103,14 +117,12 @@ def run(options: SiteOptions) -> int:
                 client=client,
                 consents=FileConsentStore(
                     folder.root / "consents",
-                    options.name,
+                    name,
                     allow_all=options.allow_all,
                     resident=options.resident,
                     identity=identity,
                     scripts=SiteScripts(machine.scripts, folder.root),
-                    coordinator=Coordinator(
-                        options.url, lambda: agent.trainings, lambda: agent.rosters
-                    ),
+                    coordinator=Coordinator(url, lambda: agent.trainings, lambda: agent.rosters),
                     log=terminal.log,
                 ),
                 terminal=terminal,
@@ -133,9 +145,32 @@ def run(options: SiteOptions) -> int:
                 client.say_goodbye()
                 runner.close()
                 executor.stop(should_kill=lambda: len(signals.received) > 1)
-            name = signal.Signals(signals.received[0]).name
-            terminal.log(f"stopped by {name}; run the same command again to resume")
+            cause = signal.Signals(signals.received[0]).name
+            terminal.log(f"stopped by {cause}; run the same command again to resume")
             return 128 + signals.received[0]
+
+
+def _join(options: SiteOptions, store: joining.KeyFolder, terminal: Terminal) -> SiteOptions:
+    """Use the invitation, if any. Returns the options with defaults of a site that has joined."""
+    try:
+        if options.invitation is not None:
+            joining.join(
+                options.invitation, store, options.ca, partial(terminal.set_status, "join")
+            )
+        if (joined := joining.read_membership(store)) is None:
+            return options
+        scripts = options.scripts or store.root / "scripts"  # a recipe needs none
+        scripts.mkdir(mode=0o700, exist_ok=True)
+    except OSError as error:
+        raise UsageError(f"{error.filename or store.root}: {error.strerror}") from error
+    return replace(
+        options,
+        url=options.url or joined.url,
+        name=options.name or joined.name,
+        scripts=scripts,
+        ca=options.ca or (store.root / joining.CA_FILE if joined.has_ca else None),
+        identity=options.identity or (store.locate("identity") if joined.needs_roster else None),
+    )
 
 
 def _format_hint(name: str, key: str) -> str:

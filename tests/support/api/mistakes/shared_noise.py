@@ -91,7 +91,7 @@ OF_SHARED_NOISE = (
         },
         (
             "spec.privacy.rehearsal: a rehearsal's keys protect nobody, so no site can take part; "
-            "have each participant run `fedtrain keys make`, set their roster, and remove "
+            "add sites with `fedtrain site invite`, which replaces the roster and removes "
             "rehearsal",
         ),
     ),

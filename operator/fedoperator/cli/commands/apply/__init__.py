@@ -23,6 +23,10 @@ Create or update the FederatedTraining and the FederatedSites in FILE. The manif
 first, as with `fedtrain validate`. Changed fields are listed, and changes to immutable fields
 are rejected.
 
+After `fedtrain site invite`, this waits until the sites have joined, and writes their keys and the
+roster's fingerprint to FILE and the cluster before it creates the training. You can interrupt and
+repeat it.
+
 With --claim or --secret, the training's missing claims and Secrets are created first, including
 empty scratch claims, and the folders are uploaded through a temporary pod. Use this only for data
 that may be stored in this cluster. You can repeat the command: it compares digests, continues an
@@ -104,10 +108,13 @@ def _parse_size(text: str) -> tuple[str, str]:
 
 
 def run(options: argparse.Namespace) -> int:
+    from fedoperator.cli.commands.apply import invitations
+    from fedoperator.client import invited_sites
     from fedoperator.client.apply import apply_site, apply_training
     from fedoperator.client.kube import KubeClient
 
     given = manifest.load_valid(options.file)
+    invitations.check_file(given, options.file)
     metadata = given.training["metadata"]
     if "name" not in metadata:
         raise UsageError(f"{options.file}: metadata.name is required")
@@ -129,7 +136,11 @@ def run(options: argparse.Namespace) -> int:
         _print_changes(
             server, document, apply_site(server, document, options.dry_run), options.dry_run
         )
-    lines = apply_training(server, given.training, dry_run=options.dry_run)
+    if invited_sites.is_incomplete(given) and not options.dry_run:
+        given = invitations.wait_for_keys(server, given, Path(options.file))
+    lines = apply_training(
+        server, invitations.attach_roster(server, given), dry_run=options.dry_run
+    )
     _print_changes(server, given.training, lines, options.dry_run)
     return 0
 

@@ -1,4 +1,4 @@
-"""`fedtrain site run URL --name SITE --scripts DIR --out OUT`: run the agent of a site."""
+"""`fedtrain site run --join INVITATION --out OUT`: run the agent of a site."""
 
 import argparse
 import re
@@ -8,16 +8,18 @@ from fedoperator.api import base
 from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
 from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.site import add, check, listing, log, models
+from fedoperator.cli.commands.site import add, check, invite, join, listing, log, models, roster
+from fedoperator.common.errors import UsageError
 
-ABOUT = "Join a coordinator's trainings from behind your own firewall, or register such a site."
+ABOUT = "Join a coordinator's trainings from behind your own firewall, or invite such a site."
 RUN = """\
 Start the site agent, which connects to a coordinator's gateway and runs this site's tasks
-locally. It makes only outbound connections, and runs nothing without your consent: it prompts
-you on a terminal, and otherwise waits for `fedtrain consent`.
+locally. It makes only outbound connections, and runs nothing without your consent, which you give
+on the page of --ui, at its prompt, or with `fedtrain consent`.
 
-On first start, the agent prints a FederatedSite. Add it to the training's manifest so that the
-gateway accepts this site.
+With --join, it makes the site's keys and sends their public parts to the coordinator. OUT then
+remembers the gateway, and has the signing key in identity/. Without an invitation, pass URL, --name
+and --scripts, and send the coordinator the FederatedSite that the agent prints.
 
 To resume after Ctrl-C or a crash, rerun the same command. OUT contains key (keep it private),
 consents/, results/ (final models), audit/ (for `fedtrain site log`), agent.log, logs/ (script
@@ -30,6 +32,9 @@ EXIT_CODES = {1: "refused", 130: "stopped by Ctrl-C"}
 def add_parser(commands: parsing.Commands) -> None:
     site = commands.add_parser("site", help="run or register a remote site", description=ABOUT)
     subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    invite.add_parser(subcommands)
+    join.add_parser(subcommands)
+    roster.add_parser(subcommands)
     add.add_parser(subcommands)
     check.add_parser(subcommands)
     listing.add_parser(subcommands)
@@ -38,18 +43,20 @@ def add_parser(commands: parsing.Commands) -> None:
     run = parsing.add_command(
         subcommands, "run", help="run the site agent", description=RUN, exits=EXIT_CODES
     )
-    run.add_argument("url", metavar="URL", help="gateway URL, e.g. https://fed.example.org")
+    run.add_argument(
+        "url", metavar="URL", nargs="?", help="gateway URL, e.g. https://fed.example.org"
+    )
+    run.add_argument("--join", metavar="INVITATION", nargs="+", help=join.INVITATION_HELP)
+    run.add_argument("--ui", action="store_true", help="also serve the page of `fedtrain ui`")
     run.add_argument(
         "--name",
         type=parsing.parse_name,
-        required=True,
         help="site name, as in the training's manifest",
     )
     run.add_argument(
         "--scripts",
         metavar="DIR",
         type=_folder,
-        required=True,
         help="working directory for trainer commands",
     )
     run.add_argument(
@@ -59,7 +66,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--ca",
         metavar="FILE",
         type=Path,
-        help="trust only the CAs in this PEM file (default: the system's CAs)",
+        help="trust only the CAs in this PEM file (default: the invitation's, or the system's)",
     )
     run.add_argument(
         "--jobs",
@@ -89,14 +96,20 @@ def add_parser(commands: parsing.Commands) -> None:
     run.add_argument(
         "--yes",
         action="store_true",
-        help="approve every request without prompting; a privacy limit still applies",
+        help="approve every request without prompting; a privacy limit still applies, "
+        "and no roster is accepted",
     )
-    run.set_defaults(act=_run)
+    run.set_defaults(act=_run, fail=run.error)
 
 
 def _run(options: argparse.Namespace) -> int:
-    from fedoperator.sites.agent import run_local
+    from fedoperator.sites.agent import joining, run_local
 
+    if options.join and (options.url or options.name or options.identity):
+        raise UsageError("--join sets URL, --name and --identity, so leave them out")
+    is_complete = options.url and options.name and options.scripts
+    if not (options.join or is_complete or joining.read_membership(joining.KeyFolder(options.out))):
+        options.fail("pass --join with your invitation, or else URL, --name and --scripts")
     return run_local.run(
         run_local.SiteOptions(
             url=options.url,
@@ -108,6 +121,8 @@ def _run(options: argparse.Namespace) -> int:
             allow_all=options.yes,
             identity=options.identity,
             resident=options.resident,
+            invitation=options.join and joining.read_invitation("".join(options.join)),
+            ui=options.ui,
         )
     )
 

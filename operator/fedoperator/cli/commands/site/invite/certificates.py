@@ -1,0 +1,94 @@
+"""Makes a CA and the gateway's certificate. Sites trust the CA, so a renewal locks nobody out."""
+
+import ipaddress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from fedoperator.common.errors import UsageError
+from fedoperator.common.files import write_atomic
+
+if TYPE_CHECKING:  # `fedtrain run` needs the paths even without the extra [signing]
+    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey as Key
+    from cryptography.x509 import ExtensionType
+
+FOLDER = "gateway-tls"
+OWN_CA, SYSTEM = f"{FOLDER}/ca.crt", "system"
+
+_CA_NAME = "fedtrain CA"
+_MAX_AUTHORITIES = 3
+
+
+def list_server_files(project: Path) -> list[Path]:
+    return [project / FOLDER / name for name in ("tls.crt", "tls.key")]
+
+
+def issue(project: Path, host: str, *, may_create_ca: bool) -> None:
+    """Write a new certificate and key for `host`. Raises UsageError and OSError."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    ca, folder = project / OWN_CA, project / FOLDER
+    if may_create_ca and not ca.exists():
+        folder.mkdir(mode=0o700, exist_ok=True)
+        (folder / ".gitignore").write_text("*\n")
+        _write_pair(ca, None, x509.BasicConstraints(ca=True, path_length=0))
+    try:
+        signer = serialization.load_pem_private_key(ca.with_suffix(".key").read_bytes(), None)
+    except (OSError, ValueError, TypeError):
+        signer = None
+    if not isinstance(signer, ec.EllipticCurvePrivateKey):
+        why = "a new CA would lock out the sites that have joined"
+        raise UsageError(f"{folder} lacks the key of its CA; restore the folder, because {why}")
+    try:
+        name: x509.GeneralName = x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
+    except ValueError:
+        name = x509.DNSName(host.rstrip("."))
+    _write_pair(list_server_files(project)[0], signer, x509.SubjectAlternativeName([name]))
+
+
+def read_authorities(file: Path) -> tuple[bytes, ...]:
+    """The CAs in a PEM file, in DER. Raises UsageError and OSError."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    try:
+        found = x509.load_pem_x509_certificates(file.read_bytes())
+    except ValueError as error:
+        raise UsageError(f"--ca {file}: it has no certificate in PEM format") from error
+    if len(found) > _MAX_AUTHORITIES:
+        remedy = "pass only the gateway's root CA, or `system`"
+        raise UsageError(f"--ca {file}: {len(found)} CAs do not fit into an invitation; {remedy}")
+    for values in ([extension.value for extension in one.extensions] for one in found):
+        is_ca = any(isinstance(one, x509.BasicConstraints) and one.ca for one in values)
+        names = (n for one in values if isinstance(one, x509.SubjectAlternativeName) for n in one)
+        if not is_ca or any(isinstance(name, x509.DNSName | x509.IPAddress) for name in names):
+            why = "it has a server's own certificate, whose renewal would lock the sites out"
+            raise UsageError(f"--ca {file}: {why}; pass its root CA, or leave out --ca to get one")
+    return tuple(one.public_bytes(Encoding.DER) for one in found)
+
+
+def _write_pair(path: Path, signer: "Key | None", extension: "ExtensionType") -> None:
+    """Write a new key and its certificate, which is the CA's own without a `signer`."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    builder = x509.CertificateBuilder(
+        issuer_name=x509.Name.from_rfc4514_string(f"CN={_CA_NAME}"),
+        subject_name=x509.Name.from_rfc4514_string(f"CN={'gateway' if signer else _CA_NAME}"),
+        public_key=key.public_key(),
+        serial_number=x509.random_serial_number(),
+    )
+    # Both keys are in one folder, so a short life would protect nothing, and cause outages.
+    builder = builder.not_valid_after(now + timedelta(days=3650 if signer else 7300))
+    builder = builder.not_valid_before(now - timedelta(days=1))  # a site's clock may be behind
+    signed = builder.add_extension(extension, critical=not signer).sign(
+        signer or key, hashes.SHA256()
+    )
+    text = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    write_atomic(path.with_suffix(".key"), text, durable=True, mode=0o600)
+    write_atomic(path, signed.public_bytes(Encoding.PEM).decode(), durable=True)

@@ -1,0 +1,124 @@
+"""Writes the invitations into the manifest, and prints their tokens, which are stored nowhere."""
+
+import argparse
+import copy
+import shlex
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+
+from fedoperator.api.site import SiteInvitation, SiteSpec
+from fedoperator.cli.commands.site.invite import certificates, training_edits
+from fedoperator.client import changes, invited_sites, manifest
+from fedoperator.client.manifest import Manifest
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.protocol import keys
+from fedoperator.protocol.joining import Invitation
+from fedoperator.sites.agent.transport.connection import parse_address
+
+
+def invite(options: argparse.Namespace) -> int:
+    """Raises UsageError, and then leaves the manifest as it was."""
+    invited_sites.require_cryptography()
+    file, now = options.to, datetime.now(UTC)
+    manifest.load_valid(str(file), for_cluster=False)
+    with manifest.edit(file) as found:
+        before = copy.deepcopy(found.training)
+        _check_names(found, options)
+        url, ca, is_first = _choose_gateway(found, options)
+        tokens = {name: keys.generate_key() for name in (*options.names, *options.replace)}
+        for name, token in tokens.items():
+            end = (now + options.expires).replace(microsecond=0)
+            entry = SiteInvitation(digest=keys.hash_key(token), issued_at=now, expires_at=end)
+            found.set_site(name, SiteSpec(keys=[], invitation=entry).to_dict())
+        for name, spec in found.read_sites().items():
+            if name in options.remove:  # it stays, so that `apply` revokes its keys in the cluster
+                ended = spec.invitation and spec.invitation.replace(used=True, issued_at=now)
+                found.set_site(name, SiteSpec(keys=[], invitation=ended).to_dict())
+        needs_roster = training_edits.edit(found, options)
+        found.check(f"{file} would be invalid")
+        folder = file.resolve().parent
+        if ca == certificates.OWN_CA:
+            certificates.issue(folder, str(parse_address(url).host), may_create_ca=is_first)
+        trusted = () if ca == certificates.SYSTEM else certificates.read_authorities(folder / ca)
+        lines = invited_sites.complete_roster(found, file)
+    old, new = (
+        {"metadata": one["metadata"], "spec": one["spec"]} for one in (before, found.training)
+    )
+    edits = [one for part in new for one in changes.diff(old[part], new[part], part)]
+    shown = [changes.format_change(*one) for one in edits if ".annotations" not in one[0]]
+    print(
+        "\n  ".join(
+            [f"updated {file}", *(one for one in shown if invited_sites.PENDING not in one)]
+        )
+    )
+    if ca == certificates.OWN_CA:
+        lines.append(f"the gateway's certificate is in {file.parent / certificates.FOLDER}")
+    invitations = [
+        Invitation(url=url, name=name, token=token, needs_roster=needs_roster, authorities=trusted)
+        for name, token in tokens.items()
+    ]
+    for line in (*lines, *_describe_next(found, options, invitations, now + options.expires)):
+        print(escape.lines(line))
+    return 0
+
+
+def _check_names(found: Manifest, options: argparse.Namespace) -> None:
+    sites, named = found.read_sites(), [*options.names, *options.replace, *options.remove]
+    known = {*sites, *(one["name"] for one in found.training["spec"]["participants"])}
+    for name in named:
+        if named.count(name) > 1:
+            raise UsageError(f"{name} is named twice")
+        if name in options.names and name in sites and sites[name].keys:
+            raise UsageError(f"{name} has joined; to revoke its keys, use --replace {name}")
+        if name not in options.names and name not in known:
+            raise UsageError(f"{options.to} has no site {name}; it has {', '.join(sorted(known))}")
+    if not named and not sites:
+        raise UsageError("name the sites to invite, as in `fedtrain site invite north south west`")
+
+
+def _choose_gateway(found: Manifest, options: argparse.Namespace) -> tuple[str, str, bool]:
+    """Record the gateway's URL and CA. Returns them, and whether no site trusts a CA so far."""
+    url = options.url or invited_sites.get_setting(found, invited_sites.URL)
+    if url is None:
+        raise UsageError("--url is missing; use one like https://fed.example.org:8443")
+    address = parse_address(url)
+    if address.scheme != "https" or address.host in ("0.0.0.0", "[::]"):  # noqa: S104
+        raise UsageError(f"--url {url}: use https, and the name under which sites reach you")
+    known = invited_sites.get_setting(found, invited_sites.CA)
+    ca = options.ca or known or certificates.OWN_CA
+    if options.ca not in (None, certificates.SYSTEM):
+        path, folder = Path(ca).resolve(), options.to.resolve().parent
+        ca = str(path.relative_to(folder) if path.is_relative_to(folder) else path)
+    metadata = found.training["metadata"]
+    settings = {invited_sites.URL: url, invited_sites.CA: ca}
+    metadata["annotations"] = (metadata.get("annotations") or {}) | settings
+    return url, ca, known is None
+
+
+def _describe_next(
+    found: Manifest, options: argparse.Namespace, invitations: Sequence[Invitation], end: datetime
+) -> Iterator[str]:
+    spec, file = found.training["spec"], shlex.quote(str(options.to))
+    if missing := [f"--{name}" for name in ("purpose", "contact") if not spec.get(name)]:
+        command = f"fedtrain site invite --to {file} {' TEXT '.join(missing)} TEXT"
+        yield f"warning: owners want to know who asks and why; tell them with `{command}`"
+    if not spec.get("privacy"):
+        yield "warning: you will see each site's updates, which can reveal its data; see --epsilon"
+    if options.replace or options.remove:
+        yield "on a cluster, the old keys work until you run `fedtrain apply`"
+    if not invitations:
+        return
+    yield f"\nSend each owner their line, privately. It works once, until {end:%Y-%m-%d %H:%M} UTC."
+    scripts = "" if spec.get("recipe") else " --scripts scripts"
+    for one in invitations:
+        flags = f"--out {one.name}{scripts} --resident 10m --ui"
+        yield f"\n{one.name}:\n  fedtrain site run {flags} --join {one.to_text()}"
+    yield "\nA site on Kubernetes passes the last word to `fedtrain site join -n NAMESPACE`."
+    port = parse_address(invitations[0].url).port or 443
+    out = shlex.quote(f"runs/{found.training['metadata'].get('name', 'first')}")
+    is_own = invited_sites.get_setting(found, invited_sites.CA) == certificates.OWN_CA
+    tls = "" if is_own else " --tls-cert FILE --tls-key FILE"
+    yield f"Now wait for them, with `fedtrain apply {file}` on a cluster, or else:"
+    yield f"  fedtrain run {file} --listen 0.0.0.0:{port}{tls} --out {out} --ui"

@@ -1,0 +1,154 @@
+"""Derives from the invited sites what a manifest would otherwise repeat: its participants, quorum,
+key holders and strategy."""
+
+import argparse
+import os
+import re
+from typing import Any
+
+from fedoperator.api.base import NAME_LIMIT
+from fedoperator.api.secagg_rules import MIN_QUORUM
+from fedoperator.api.site import MAX_MEMBERS
+from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
+from fedoperator.cli.commands.init.tuning import choose_tuning
+from fedoperator.client import invited_sites, training_reader
+from fedoperator.client.manifest import Manifest
+from fedoperator.common.errors import UsageError
+from fedoperator.local import project_folders
+from fedoperator.resources.claims import SITES_CLAIM
+from fedtrain.contract import splitting
+
+Spec = dict[str, Any]
+
+_OWNERS_CHOICE = ("data", "scratch", "base", "identity")
+
+
+def edit(found: Manifest, options: argparse.Namespace) -> bool:
+    """Change the training, whose sites are up to date. Returns whether it has a roster."""
+    spec = found.training["spec"]
+    old, quorum = spec["participants"], spec.get("quorum") or {}
+    is_first = not any(one.get("site") for one in old)
+    if is_first and project_folders.is_project(found.training):
+        _leave_rehearsal(spec)
+    _set_participants(found, options)
+    spec |= {name: text for name in ("purpose", "contact") if (text := getattr(options, name))}
+    if options.image:
+        spec["trainer"] = (spec.get("trainer") or {}) | {"image": options.image}
+    exchange = spec.get("exchange") or {}
+    if not exchange.get("claimName"):
+        patterns = {key: exchange[key] for key in ("include", "exclude") if key in exchange}
+        spec["exchange"] = {"claimName": SITES_CLAIM} | patterns
+    count, minimum = len(spec["participants"]), quorum.get("minimum", len(old) if is_first else 1)
+    minimum = count if minimum == len(old) else min(minimum, count)
+    minimum = minimum if options.minimum is None else options.minimum
+    spec["quorum"] = {"deadline": "1h"} | quorum | {"minimum": minimum}
+    if options.epsilon is not None:
+        _set_budget(spec, options.epsilon)
+    if options.earlier:
+        _continue_from(found.training, options.earlier)
+    privacy = spec.get("privacy") or {}
+    if options.colluders is not None and privacy.get("noise") != "Shared":
+        raise UsageError("--colluders is for shared noise; add --epsilon, or leave it out")
+    if needs_roster := bool(options.holders or privacy.get("roster")):
+        _check_members(found, options)
+        _set_roster(found, options)
+    return needs_roster
+
+
+def _leave_rehearsal(spec: Spec) -> None:
+    """Drop the participants that `init` has made up, and let real ones keep their files' format."""
+    spec["participants"] = []
+    data = (spec.get("recipe") or {}).get("data") or {}
+    for field, name in (("files", splitting.TRAIN_FILE), ("testFiles", splitting.TEST_FILE)):
+        if data.get(field) == [name]:
+            data[field] = [f"{name.partition('.')[0]}.*"]
+
+
+def _set_participants(found: Manifest, options: argparse.Namespace) -> None:
+    """Give each invited site a participant, and each one from `site add --to` too."""
+    spec, gone = found.training["spec"], set(options.remove)
+    kept = (one for one in spec["participants"] if gone.isdisjoint([one["name"], one.get("site")]))
+    by_name = {one["name"]: one for one in kept}
+    placed = {one.get("site") for one in by_name.values()}
+    added = [name for name, one in found.read_sites().items() if one.keys and not one.invitation]
+    for name in (*options.names, *options.replace, *added):
+        if name not in placed:
+            own = {k: v for k, v in by_name.get(name, {}).items() if k not in _OWNERS_CHOICE}
+            by_name[name] = own | {"name": name, "site": name}
+    spec["participants"] = list(by_name.values())
+
+
+def _set_budget(spec: Spec, epsilon: float) -> None:
+    privacy = spec["privacy"] = spec.get("privacy") or {}
+    if privacy.get("budget"):
+        privacy["budget"]["epsilon"] = epsilon
+        return
+    budget = {"epsilon": epsilon, "delta": 1e-5}
+    privacy |= {"budget": budget, "noise": "Shared", "roster": invited_sites.PENDING}
+    if (spec.get("strategy") or {}).get("name") not in STRATEGIES:
+        spec["strategy"] = {"name": STRATEGIES[0]}
+    if recipe := spec.get("recipe"):  # a round is now one step, so the old settings do not suit
+        tuned = choose_tuning(recipe["name"], [0] * max(1, len(spec["participants"])), 0, epsilon)
+        own = {key: value for key, value in recipe.items() if key not in LOCAL_SETTINGS}
+        spec.pop("adapters", None)
+        spec |= {key: tuned[key] for key in ("rounds", "adapters") if key in tuned}
+        spec["recipe"] = own | tuned.get("recipe", {})
+        if spec.get("evaluation"):
+            spec["evaluation"] |= tuned["evaluation"]
+
+
+def _continue_from(training: dict[str, Any], earlier: str) -> None:
+    """Set model.from, and count up the name, as in tickets-2."""
+    if training_reader.is_run_dir(earlier):
+        earlier = os.path.join(".", os.path.normpath(earlier))
+    elif "/" in earlier:
+        raise UsageError(f"--from {earlier}: this is not the --out directory of a training")
+    model = training["spec"].get("model") or {}
+    if model.get("from") != earlier:
+        kept = {key: value for key, value in model.items() if key not in ("claimName", "path")}
+        training["spec"]["model"] = kept | {"from": earlier}
+        name = training["metadata"].get("name", "training")
+        stem, number = (
+            found.groups() if (found := re.fullmatch(r"(.+)-(\d\d?)", name)) else (name, "1")
+        )
+        training["metadata"]["name"] = f"{stem[: NAME_LIMIT - 4].rstrip('-')}-{int(number) + 1}"
+
+
+def _check_members(found: Manifest, options: argparse.Namespace) -> None:
+    participants, sites = found.training["spec"]["participants"], found.read_sites()
+    if len(participants) > MAX_MEMBERS:
+        raise UsageError(f"a roster for over {MAX_MEMBERS} sites needs `fedtrain keys roster`")
+    had_roster = invited_sites.get_setting(found, invited_sites.MINIMUM) is not None
+    may_sign = list(sites) if had_roster else [*options.names, *options.replace]
+    for one in participants:
+        name, site = one["name"], sites.get(one["name"])
+        if one.get("site") != name or site is None:
+            why = "each member of the roster must be a site with the same name, even your own"
+            raise UsageError(f"{why}; invite {name} too, or add --remove {name}")
+        if site.public_key is None and not (site.open_invitation and name in may_sign):
+            remedy = f"add --replace {name}, or run `fedtrain site add {name} --public-key`"
+            raise UsageError(f"{name} has no key for the roster, and was asked for none; {remedy}")
+
+
+def _set_roster(found: Manifest, options: argparse.Namespace) -> None:
+    spec, annotations = found.training["spec"], found.training["metadata"]["annotations"]
+    names, minimum = [one["name"] for one in spec["participants"]], spec["quorum"]["minimum"]
+    privacy = spec["privacy"] = (spec.get("privacy") or {}) | {"roster": invited_sites.PENDING}
+    if privacy.pop("rehearsal", None):
+        del privacy["keyHolders"]
+    if options.holders:
+        privacy["keyHolders"] = [name.strip() for name in options.holders.split(",")]
+    elif privacy.get("noise") == "Shared":
+        privacy.setdefault("keyHolders", names[:2])
+    holders = privacy.get("keyHolders") or ()
+    if holders and len(names) < MIN_QUORUM:
+        raise UsageError(f"secure aggregation needs {MIN_QUORUM} sites, not {len(names)}")
+    if unknown := [name for name in holders if name not in names]:
+        raise UsageError(f"the key holder {unknown[0]} is not a site; name two with --holders")
+    annotations[invited_sites.MINIMUM] = str(max(minimum, MIN_QUORUM))
+    if privacy.get("noise") == "Shared":
+        known = invited_sites.get_number(found, invited_sites.COLLUDERS) or 1
+        colluders = known if options.colluders is None else options.colluders
+        if not 1 <= colluders < max(minimum, MIN_QUORUM):
+            raise UsageError(f"--colluders: {colluders} is out of range; use 1 to {minimum - 1}")
+        annotations[invited_sites.COLLUDERS] = str(colluders)

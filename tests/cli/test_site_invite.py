@@ -1,0 +1,177 @@
+"""`fedtrain site invite` edits a manifest, into which `run` and `apply` then write the keys."""
+
+import argparse
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from fedoperator.api.site import KeyProposal
+from fedoperator.cli import main
+from fedoperator.cli.commands.init import document
+from fedoperator.client import invited_sites, manifest
+from fedoperator.common.errors import UsageError
+from fedoperator.protocol import keys
+from fedoperator.protocol.joining import Invitation
+from fedtrain.contract.splitting import SplitResult, SplitShare
+from fedtrain.identity.keys import SecretKey
+from tests.support.sites.invitations import a_manifest, invite, revoke
+
+URL = "--url=https://fed.example.org:8443"
+SITES = ("north", "south", "west")
+SEALED = (*SITES, URL, "--holders=north,south")
+
+
+def a_project(folder, epsilon, recipe="TextClassification"):
+    """The manifest that `fedtrain init` writes."""
+    shares = [
+        SplitShare(name=name, branch=name, train=90, test=9) for name in ("leeds", "york", "hull")
+    ]
+    labels = {} if recipe == "SFT" else {"card": 1, "loan": 1}
+    result = SplitResult(
+        recipe=recipe,
+        shares=shares,
+        labels=labels,
+        roster="ab" * 16,
+        columns={},
+        multi_label=False,
+        is_english=True,
+        answer_bytes=9,
+        shared_people=0,
+    )
+    flags = dict.fromkeys(("rounds", "steps", "model", "name"))
+    options = argparse.Namespace(
+        file=Path("tickets.csv"), epsilon=epsilon, one_record_each=True, **flags
+    )
+    return a_manifest(folder, document.render(result, document.choose(options, result)))
+
+
+def propose(invitations, **options):
+    return {
+        name: KeyProposal(
+            invitation=keys.hash_key(one.token),
+            key=keys.hash_key(keys.generate_key()),
+            public_key=SecretKey.generate(name, **options).public.base64,
+        )
+        for name, one in invitations.items()
+    }
+
+
+def read_roster(file):
+    return json.loads(invited_sites.find_roster(manifest.load(str(file))) or "null")
+
+
+@pytest.mark.parametrize("recipe", ["TextClassification", "TokenClassification", "SFT"])
+@pytest.mark.parametrize("rehearsed", [None, 8.0])
+def test_sites_replace_the_participants_and_keys_of_a_project(tmp_path, rehearsed, recipe):
+    file = a_project(tmp_path, rehearsed, recipe)
+    invitations = invite(file, *SITES, URL, "--epsilon=3", "--purpose=12e4", "--contact=a: #b")
+    spec = manifest.load_valid(str(file)).training["spec"]
+    assert spec["participants"] == [{"name": name, "site": name} for name in SITES]
+    assert spec["privacy"] == {
+        "budget": {"epsilon": 3, "delta": 1e-5},
+        "noise": "Shared",
+        "roster": invited_sites.PENDING,
+        "keyHolders": ["north", "south"],
+    }
+    assert (spec["rounds"], spec["strategy"], spec["quorum"]["minimum"]) == (
+        60,
+        {"name": "FedAdam"},
+        3,
+    )
+    assert (spec["purpose"], spec["contact"]) == ("12e4", "a: #b")
+    assert "# keep workers running between rounds" in file.read_text()
+    stored = "".join(path.read_text() for path in tmp_path.rglob("*") if path.is_file())
+    assert [one.token in stored for one in invitations.values()] == [False] * 3
+
+
+def test_a_fourth_site_and_a_replaced_key_make_a_new_roster(tmp_path):
+    file = a_project(tmp_path, 3.0)
+    first = propose(invite(file, *SITES, URL))
+    invited_sites.register(file, first)
+    old = read_roster(file)
+    again = propose(invite(file, "east", "--replace=west", "--from=tickets"))
+    invited_sites.register(file, first | {"east": again["east"]})
+    assert manifest.load(str(file)).read_sites()["west"].keys == []
+    assert read_roster(file) is None
+    invited_sites.register(file, again)
+    new_keys = {name: one.public_key for name, one in again.items()}
+    assert read_roster(file) == old | {"keys": old["keys"] | new_keys, "minimum": 4}
+    training = manifest.load_valid(str(file)).training
+    assert (training["metadata"]["name"], training["spec"]["model"]["from"]) == (
+        "tickets-2",
+        "tickets",
+    )
+
+    invite(file, "--remove=east")
+    assert sorted(read_roster(file)["keys"]) == list(SITES)
+    assert manifest.load(str(file)).read_sites()["east"].keys == []
+
+
+def test_a_used_invitation_never_restores_a_key(tmp_path):
+    file = a_manifest(tmp_path)
+    proposals = propose(invite(file, *SEALED))
+    invited_sites.register(file, proposals)
+    revoke(file, "north")
+    assert invited_sites.register(file, proposals) == []
+    assert manifest.load(str(file)).read_sites()["north"].keys == []
+
+
+def test_the_keys_of_a_rehearsal_enter_no_roster(tmp_path):
+    file = a_manifest(tmp_path)
+    with pytest.raises(UsageError, match="north has a throwaway key"):
+        invited_sites.register(file, propose(invite(file, *SEALED), rehearsal=True))
+
+
+def test_renewing_the_certificate_keeps_the_manifest_and_needs_the_same_ca(tmp_path, capsys):
+    file = a_manifest(tmp_path)
+    invited_sites.register(file, propose(invite(file, *SEALED)))
+    paths = file, tmp_path / "gateway-tls/ca.crt", tmp_path / "gateway-tls/tls.crt"
+    before = [path.read_text() for path in paths]
+    invite(file)
+    assert [path.read_text() in before for path in paths] == [True, True, False]
+    assert main.main(["site", "invite", f"--to={file}", f"--ca={paths[2]}"]) == 1
+    assert "renewal would lock the sites out" in capsys.readouterr().err
+    shutil.rmtree(tmp_path / "gateway-tls")
+    assert main.main(["site", "invite", "east", f"--to={file}"]) == 1
+    assert "a new CA would lock out" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        (SITES, "--url is missing"),
+        ((*SITES, "--url=http://localhost"), "use https"),
+        (("north", "north", URL), "named twice"),
+        (("north", "south", URL, "--holders=north,south"), "needs 3 sites"),
+        (("a", "b", "c", URL, "--holders=a,b"), "invite north too"),
+        ((*SITES, URL, "--holders=north,east"), "east is not a site"),
+        ((*SEALED, "--minimum=4"), "quorum.minimum"),
+        ((*SEALED, "--colluders=1"), "is for shared noise"),
+        ((*SEALED, "--epsilon=3", "--colluders=3"), "use 1 to 2"),
+        ((*SEALED, "--replace=east"), "has no site east"),
+        ((*SEALED, "--ca=missing.pem"), "No such file"),
+    ],
+)
+def test_a_mistake_is_named_and_changes_nothing(tmp_path, capsys, words, cause):
+    before = (file := a_manifest(tmp_path)).read_text()
+    assert main.main(["site", "invite", *words, f"--to={file}"]) == 1
+    assert cause in capsys.readouterr().err
+    assert (file.read_text(), list(tmp_path.iterdir())) == (before, [file])
+
+
+def test_an_invitation_survives_a_mail_but_no_change(tmp_path):
+    (invitation,) = invite(a_manifest(tmp_path), "north", URL).values()
+    text = invitation.to_text()
+    assert Invitation.from_text(f" {text[:70]}\r\n{text[70:]}\n") == invitation
+    for at, old in enumerate(text):
+        for damaged in (text[:at], text[:at] + "ab"[old == "a"] + text[at + 1 :]):
+            with pytest.raises(UsageError, match="incomplete or was altered"):
+                Invitation.from_text(damaged)
+
+
+def test_nobody_waits_for_an_expired_invitation(tmp_path):
+    invite(file := a_manifest(tmp_path), "north", URL, "--expires=0s")
+    with pytest.raises(UsageError, match="invitation of north has expired"):
+        invited_sites.describe_wait(manifest.load(str(file)), file)

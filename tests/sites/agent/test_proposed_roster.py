@@ -1,0 +1,87 @@
+"""An invited site runs nothing, even with --yes, until its owner has accepted a sound roster."""
+
+from dataclasses import replace
+
+import pytest
+
+from fedoperator.cli.commands.site import proposed_roster
+from fedoperator.common.errors import UsageError
+from fedoperator.sites.agent.consent.context import Coordinator
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.consent.roster_check import IdentityFolder
+from fedtrain.identity.keys import SecretKey
+from fedtrain.identity.roster import Roster
+from tests.support.sites.offers import NOW, an_offer
+
+OWN, NORTH, SOUTH = (SecretKey.generate(name) for name in ("hospital-a", "north", "south"))
+
+
+def a_roster(*keys):
+    return Roster.from_keys([key.public for key in keys])
+
+
+HONEST = a_roster(OWN, NORTH, SOUTH)
+
+
+@pytest.fixture
+def ask(tmp_path):
+    """Sends the site a roster, and a request for the same or a `named` one."""
+    (tmp_path / "key").write_text(OWN.line)
+    identity = IdentityFolder(tmp_path, is_invited=True)
+    store = FileConsentStore(tmp_path / "consents", allow_all=True, identity=identity)
+
+    def ask(roster, named=None):
+        offer = an_offer({"roster": roster and (named or roster).fingerprint})
+        sent = {offer.task.uid: roster.to_json()} if roster else {}
+        store.coordinator = Coordinator(list_rosters=lambda: sent)
+        return store.check(offer, NOW)
+
+    return ask
+
+
+def test_the_fingerprint_of_the_others_accepts_a_roster_and_a_change_is_shown(ask):
+    decision = ask(HONEST)
+    assert decision.unmet
+    assert proposed_roster.review(decision.consent, None).others == ["north", "south"]
+    proposed_roster.accept(decision.consent, None, " ".join(HONEST.fingerprint.upper()))
+    decision = ask(HONEST)
+    assert not decision.unmet
+    assert proposed_roster.review(decision.consent, None) is None
+
+    decision = ask(a_roster(OWN, NORTH, SecretKey.generate("south"), SecretKey.generate("east")))
+    assert decision.unmet
+    added, changed = proposed_roster.review(decision.consent, None).changes
+    assert ("east" in added, "south" in changed) == (True, True)
+
+
+def test_a_training_without_a_roster_cannot_run_in_the_meantime(ask):
+    assert "invited to sign" in ask(None).unmet[0]
+
+
+def test_different_rosters_for_different_sites_are_refused(ask):
+    forged = a_roster(OWN, NORTH, SecretKey.generate("south"))
+    with pytest.raises(UsageError, match="different rosters to different sites"):
+        proposed_roster.accept(ask(forged).consent, None, HONEST.fingerprint)
+    assert ask(forged).unmet
+
+
+FORGED = {
+    "was swapped": a_roster(SecretKey.generate(OWN.name), NORTH, SOUTH),
+    "has no key for": a_roster(NORTH, SOUTH),
+    "from a rehearsal": a_roster(OWN, NORTH, SecretKey.generate("south", rehearsal=True)),
+    "name is invalid": a_roster(OWN, NORTH, SecretKey.generate("s\u043euth")),
+    "version 1": replace(HONEST, version=1),
+    "invalid roster": replace(HONEST, minimum=1),
+    "not the one that its training names": a_roster(OWN, NORTH),
+}
+
+
+@pytest.mark.parametrize("cause", FORGED)
+def test_a_forged_roster_has_no_fingerprint_to_read_out(ask, cause):
+    roster, named = FORGED[cause], HONEST if "training" in cause else None
+    consent = ask(roster, named).consent
+    review = proposed_roster.review(consent, None)
+    assert (cause in review.refusal, review.fingerprint) == (True, "")
+    with pytest.raises(UsageError, match=cause):
+        proposed_roster.accept(consent, None, roster.fingerprint)
+    assert ask(roster, named).unmet
