@@ -49,9 +49,9 @@ def load_trainer(*, by_digest: bool = False) -> str:
     return images.load(_build_stage("trainer"), by_digest=by_digest)
 
 
-def load_recipes() -> str:
+def load_recipes(*, by_digest: bool = False) -> str:
     """Build and push the image for spec.recipe, which has gigabytes. Return its name for pods."""
-    return images.load(_build_stage("recipes"))
+    return images.load(_build_stage("recipes"), by_digest=by_digest)
 
 
 def load_numpy() -> str:

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial/sites.md do what the page says."""
+"""The commands of docs/tutorial/sites.md, and its steps in the browser, do what the page says."""
 
 import contextlib
 import re
@@ -7,68 +7,75 @@ from pathlib import Path
 
 import pytest
 import yaml
+from playwright.sync_api import expect
 
 from devcluster.ports import free_ports
 from fedoperator.runtime import processes
 from tests.support.docs import DOCS, ROOT, blocks, commands
+from tests.support.sites import owners
+from tests.support.sites.owners import LONG, PATIENCE
 from tests.support.sites.terminals import Terminal
+from tests.support.ui import by_id, press
 
 PAGE = DOCS / "tutorial" / "sites.md"
-SITES = ("north", "south")
-PATIENCE = 900.0
-"""Seconds for one step, in which several processes may load an encoder."""
-
-
-def test_the_tutorial_shows_the_file_of_the_example() -> None:
-    ((title, text),) = blocks(PAGE, "yaml")
-    assert (ROOT / title).read_text() == text
 
 
 class Reader:
-    """Types the page's commands, and does what its text says between them."""
+    """Types the page's commands, and opens the link that each agent prints."""
 
-    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
-        self.folder, self._stack = folder, stack
+    def __init__(self, folder: Path, stack: contextlib.ExitStack, browser) -> None:
+        self.folder, self._stack, self._browser = folder, stack, browser
         self._port = str(free_ports(1)[0])
         self.terminals: list[tuple[str, Terminal]] = []
+        self.pages = {}
 
-    def type(self, command: str) -> None:
-        if command.startswith("cd "):
-            self.folder /= command.removeprefix("cd ")
-            return
-        if command.startswith("fedtrain site check"):
-            self.agent(command.split()[3].partition(".")[2]).shows("Allow? [y/N]", PATIENCE)
-            if "north" in command:
-                self.find("fedtrain run").shows("round 1 begins", PATIENCE)
-        terminal = Terminal(command.replace("8443", self._port), self.folder)
-        self.terminals.append((command, self._stack.enter_context(terminal)))
-        if command.startswith("fedtrain site run"):
-            printed = terminal.shows("- sha256:") + terminal.shows("\n")
-            with (self.folder / "sites.yaml").open("a") as file:
-                file.write(printed[printed.index("---") :])
-        elif command.startswith("fedtrain run"):
-            terminal.shows("gateway listening", PATIENCE)
-        else:
-            if command.startswith(("fedtrain keys accept", "fedtrain site check")):
-                terminal.shows("(yes/no)" if "accept" in command else "[y/N]")
-                terminal.type("y")
-            assert terminal.ends(PATIENCE) == 0, terminal.text
+    def type(self, *commands: str) -> None:
+        for command in commands:
+            if command.startswith("cd "):
+                self.folder /= command.removeprefix("cd ")
+                continue
+            typed = command.replace("8443", self._port)
+            if short := re.search(r"(fedtrain1\.(\w+))\.\.\.", command):
+                whole = re.search(rf"{short[1]}\S+", self.find("site invite").text)[0]
+                typed = typed.replace(short[0], whole)
+            terminal = self._stack.enter_context(Terminal(typed, self.folder))
+            self.terminals.append((command, terminal))
+            if short:
+                page = self._browser.reading(owners.read_link(terminal), width=1280)
+                self.pages[short[2]] = self._stack.enter_context(page)
+            elif command.startswith("fedtrain run"):
+                terminal.shows("to join")
+            else:
+                assert terminal.ends(PATIENCE) == 0, terminal.text
 
     def find(self, words: str) -> Terminal:
-        return next(terminal for command, terminal in self.terminals if words in command)
+        return next(one for command, one in reversed(self.terminals) if words in command)
 
-    def agent(self, site: str) -> Terminal:
-        return self.find(f"--name {site}")
+    def list_requests(self, training: str):
+        return {
+            site: by_id(page, f"request-{training}.{site}") for site, page in self.pages.items()
+        }
 
-    def consent_and_wait(self) -> None:
-        for site in SITES:
-            self.agent(site).type(f"y data/{site}")
-            self.agent(site).shows("Column that identifies a person:")
-            self.agent(site).type("one each")
+    def stop(self, site: str) -> None:
+        self.pages.pop(site).close()
+        agent = self.find(f"fedtrain1.{site}")
+        agent.press_ctrl_c()
+        assert agent.ends() == 128 + signal.SIGINT
+
+    def wait_for_models(self, out: str, *folders: str) -> None:
         coordinator = self.find("fedtrain run")
         assert coordinator.ends(PATIENCE) == 0, coordinator.text
-        for site in SITES:
-            self.agent(site).shows("the final model is in")
+        status = yaml.safe_load((self.folder / out / "status.yaml").read_text())
+        assert (status["phase"], status["progress"]) == ("Succeeded", "60/60")
+        assert 0 < float(status["epsilon"].partition("/")[0]) <= 3
+        assert not status.get("metrics"), "with a budget, the hospitals keep their scores"
+        (last,) = (self.folder / out / "rounds").glob("*-00060.yaml")
+        openings = yaml.safe_load(last.read_text())["status"]["openings"]
+        assert [task["state"] for task in openings] == ["Reported"] * 2
+        digest = status["globalModel"]["digest"].partition("+")[0]
+        for folder in folders:
+            cards = (self.folder / folder / "results").glob("*/README.md")
+            assert any(digest in card.read_text() for card in cards)
 
     @property
     def transcript(self) -> str:
@@ -77,42 +84,47 @@ class Reader:
 
 @pytest.mark.release
 @pytest.mark.processes
-def test_two_hospitals_check_consent_audit_and_keep_the_model(tmp_path: Path) -> None:
+def test_three_sites_take_five_commands_and_a_fourth_with_a_new_key_four(tmp_path, reader) -> None:
     """Only the port differs from the page, and the tests' environment replaces `pip install`."""
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     typed = [command for command in commands(PAGE) if not command.startswith("pip ")]
-    after_training = next(index for index, command in enumerate(typed) if "site log" in command)
+    start, again = (index for index, command in enumerate(typed) if "site invite" in command)
+    (*first, predict), second = typed[start:again], typed[again:]
+    assert (len(first), len(second)) == (5, 4)
     with contextlib.ExitStack() as stack:
-        reader = Reader(tmp_path, stack)
-        stack.callback(lambda: (tmp_path / "transcript.txt").write_text(reader.transcript))
-        for command in typed[:after_training]:
-            reader.type(command)
-        reader.consent_and_wait()
-        for command in typed[after_training:]:
-            reader.type(command)
-        for site in SITES:
-            reader.agent(site).press_ctrl_c()
-            assert reader.agent(site).ends() == 128 + signal.SIGINT
-    folder = reader.folder
-    assert [
-        pid for out in (*SITES, "west") for pid in processes.find_marked(str(folder / out))
-    ] == []
+        user = Reader(tmp_path, stack, reader)
+        stack.callback(lambda: (tmp_path / "transcript.txt").write_text(user.transcript))
+        user.type(*typed[:start], *first)
+        owners.hold_call(requests := user.list_requests("triage"))
+        for site, request in requests.items():
+            owners.choose_data(request, data=f"data/{site}")
+            owners.run_trial(request)
+        for request in requests.values():
+            owners.allow(request, limit=3)
+        user.wait_for_models("first", "north", "south", "west")
+        expect(user.pages["north"].locator("#results")).to_contain_text("alone")
+        user.type(predict)
 
-    status = yaml.safe_load((folder / "west" / "status.yaml").read_text())
-    assert (status["phase"], status["progress"]) == ("Succeeded", "60/60")
-    assert 0 < float(status["epsilon"].partition("/")[0]) <= 3
-    assert not status.get("metrics"), "with a budget, the hospitals keep their scores"
-    for number in (1, 60):
-        record = yaml.safe_load((folder / f"west/rounds/triage-{number:05d}.yaml").read_text())
-        assert [task["state"] for task in record["status"]["openings"]] == ["Reported"] * 2
-
-    for site in SITES:
-        (card,) = (folder / site / "results").glob("triage-????????/README.md")
-        assert status["globalModel"]["digest"].partition("+")[0] in card.read_text()
+        user.stop("west")
+        user.type(*second)
+        requests = user.list_requests("triage-2")
+        expect(requests["north"]).to_contain_text("New participants: east", timeout=LONG)
+        expect(requests["north"]).to_contain_text("Other keys for west")
+        owners.hold_call(requests)
+        for site, request in requests.items():
+            if site in ("east", "west"):
+                owners.choose_data(request, data=f"data/{site}")
+            owners.allow(request, limit=5)
+        expect(requests["west"]).to_contain_text("Account for an earlier training", timeout=LONG)
+        press(requests["west"], "Count it")
+        user.wait_for_models("second", "north", "south", "east", "west-new")
+        for site in requests:
+            user.stop(site)
+    assert processes.find_marked(str(user.folder)) == []
     # The untrained model gets 0.57, and north alone 0.68; the noise moves this by about 0.015.
-    assert float(re.search(r"accuracy ([\d.]+)", reader.find("fedtrain predict").text)[1]) > 0.65
+    assert float(re.search(r"accuracy ([\d.]+)", user.find("fedtrain predict").text)[1]) > 0.65
 
-    printed = generalize(reader.transcript)
+    printed = generalize(user.transcript)
     assert [line for line in read_output() if generalize(line) not in printed] == []
 
 
