@@ -22,7 +22,7 @@ pytestmark = pytest.mark.processes
 
 SAID = {
     "purpose": ("<img src=x> Route each message to the right team. " * 6)[:300],
-    "contact": ("Ada Okafor of the association, ada@example.org. " * 5)[:200],
+    "contact": ("Data office of the association, ml@example.org. " * 5)[:200],
     "members": ["hospital-a", "beta"],
     "shares_result": True,
 }
@@ -57,7 +57,7 @@ def test_page_and_terminal_name_the_members_of_the_roster_once_it_is_accepted(si
             assert [part for part in parts if part not in said] == []
 
     work, page = invite(site), OwnerPage(site.root)
-    check_views("Ada", "Route", "beta, says the coordinator", "Message", "finished model", "twice")
+    check_views("Data office", "Route", "beta, says the coordinator", "Message", "finished model", "twice")
     page.press("roster", fingerprint=work.task.roster, confirmed="on")
     site.consents.check(work, NOW)
     check_views("beta and gamma, according to")
