@@ -6,11 +6,13 @@ import shutil
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.x509 import verification
 
 from fedoperator.api.site import KeyProposal
 from fedoperator.cli import main
 from fedoperator.cli.commands.init import document
-from fedoperator.client import invited_sites, manifest
+from fedoperator.client import apply, invited_sites, manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
@@ -42,7 +44,7 @@ def a_project(folder, epsilon, recipe="TextClassification"):
     )
     flags = dict.fromkeys(("rounds", "steps", "model", "name"))
     options = argparse.Namespace(
-        file=Path("tickets.csv"), epsilon=epsilon, one_record_each=True, **flags
+        file=Path("tickets.csv"), epsilon=epsilon, one_record_each=bool(epsilon), **flags
     )
     return a_manifest(folder, document.render(result, document.choose(options, result)))
 
@@ -66,7 +68,9 @@ def read_roster(file):
 @pytest.mark.parametrize("rehearsed", [None, 8.0])
 def test_sites_replace_the_participants_and_keys_of_a_project(tmp_path, rehearsed, recipe):
     file = a_project(tmp_path, rehearsed, recipe)
-    invitations = invite(file, *SITES, URL, "--epsilon=3", "--purpose=12e4", "--contact=a: #b")
+    invitations = invite(
+        file, *SITES, URL, "--epsilon=3", "--person=mrn", "--purpose=12e4", "--contact=a: #b"
+    )
     spec = manifest.load_valid(str(file)).training["spec"]
     assert spec["participants"] == [{"name": name, "site": name} for name in SITES]
     assert spec["privacy"] == {
@@ -175,3 +179,42 @@ def test_nobody_waits_for_an_expired_invitation(tmp_path):
     invite(file := a_manifest(tmp_path), "north", URL, "--expires=0s")
     with pytest.raises(UsageError, match="invitation of north has expired"):
         invited_sites.describe_wait(manifest.load(str(file)), file)
+
+
+def test_a_budget_asks_who_is_one_person(tmp_path, capsys):
+    file = a_project(tmp_path, None)
+    assert main.main(["site", "invite", *SITES, URL, "--epsilon=3", f"--to={file}"]) == 1
+    assert "--one-record-each" in capsys.readouterr().err
+    assert len(invite(file, *SITES, URL, "--epsilon=3", "--one-record-each")) == 3
+
+
+def test_another_url_keeps_the_old_name_and_another_ca_gets_a_warning(tmp_path, capsys):
+    file = a_manifest(tmp_path)
+    invite(file, *SEALED, "--ca=system")
+    invited_sites.register(file, propose(invite(file, *SITES, "--ca=own")))
+    invite(file, "--url=https://new.example.org")
+    ca, leaf = (
+        x509.load_pem_x509_certificate((tmp_path / "gateway-tls" / name).read_bytes())
+        for name in ("ca.crt", "tls.crt")
+    )
+    strict = verification.PolicyBuilder().store(verification.Store([ca]))
+    for host in ("fed.example.org", "new.example.org"):
+        assert strict.build_server_verifier(x509.DNSName(host)).verify(leaf, []) == [leaf, ca]
+    assert main.main(["site", "invite", f"--to={file}", "--ca=system"]) == 0
+    assert "north, south, west still trust" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("first", [(), ("--remove=east",)], ids=["invited", "removed"])
+def test_an_invited_site_can_be_added_by_hand_instead(tmp_path, first):
+    file = a_manifest(tmp_path)
+    proposals = propose(invite(file, "east", *SEALED))
+    applied = manifest.load(str(file)).read_sites()["east"]
+    invite(file, *first)
+    (tmp_path / "east.pub").write_text((own := SecretKey.generate("east").public).line)
+    by_hand = f"--key={keys.hash_key('k')}", f"--public-key={tmp_path}/east.pub"
+    assert main.main(["site", "add", "east", f"--to={file}", *by_hand]) == 0
+    invite(file)
+    invited_sites.register(file, proposals)
+    (written,) = tmp_path.glob("roster-*.json")
+    assert json.loads(written.read_text())["keys"]["east"] == own.base64
+    assert not apply.is_outdated(manifest.load(str(file)).read_sites()["east"], applied)

@@ -33,6 +33,7 @@ from tests.support.sites.terminals import PATIENCE, Terminal
 pytestmark = pytest.mark.processes
 
 NAMES = ("north", "used", "altered", "late", "revoked", "renewed", "crashing", "noisy", "lost")
+NAMES += ("loyal",)
 
 
 @dataclass
@@ -141,6 +142,17 @@ def test_a_new_invitation_replaces_both_keys_and_an_old_one_neither(waiting, tmp
     with pytest.raises(UsageError, match="replaced"):
         join(waiting.invitations["lost"], tmp_path)
     assert [waiting.ask("lost", key) for key in (old[0], join(again, tmp_path))] == [401, 200]
+
+
+def test_another_coordinator_cannot_replace_the_keys(waiting, tmp_path):
+    key = join(invitation := waiting.invitations["loyal"], tmp_path)
+    other = replace(invitation, url=f"{invitation.url}/other", token="1" * 64)
+    with pytest.raises(UsageError, match="another gateway"):
+        join(other, tmp_path)
+    (tmp_path / "joined.json").unlink()  # as if the key had been registered by hand
+    with pytest.raises(UsageError, match="another gateway"):
+        join(other, tmp_path)
+    assert (tmp_path / "key").read_text() == key
 
 
 def test_a_site_that_crashes_after_each_of_its_writes_finishes(waiting, tmp_path, monkeypatch):

@@ -10099,6 +10099,10 @@ spec:
                     description: Whether the proposed keys were registered. The invitation then never
                       adds a key again.
                     type: boolean
+                  withdrawn:
+                    type: boolean
+                    description: Whether the site was removed or added by hand instead, which also
+                      ends the invitation.
                 required:
                 - digest
                 - issuedAt

@@ -77,6 +77,12 @@ class SiteInvitation(Model):
     used: bool = False
     """Whether the proposed keys were registered. The invitation then never adds a key again."""
 
+    withdrawn: bool | None = None
+    """Whether the site was removed or added by hand instead, which also ends the invitation."""
+
+    def withdraw(self, now: datetime) -> "SiteInvitation":
+        return self.replace(withdrawn=True, issued_at=now)
+
 
 class SiteSpec(Model):
     """A data owner's cluster or machine, whose agent connects to this cluster's gateway."""
@@ -97,8 +103,14 @@ class SiteSpec(Model):
 
     @property
     def open_invitation(self) -> SiteInvitation | None:
-        """The invitation, unless it is used. It may have expired."""
-        return None if self.invitation is None or self.invitation.used else self.invitation
+        """The invitation, unless it is used or withdrawn. It may have expired."""
+        invitation = self.invitation
+        return invitation if invitation and self.is_invited and not invitation.used else None
+
+    @property
+    def is_invited(self) -> bool:
+        """Whether the site's keys come from its invitation, and are not added by hand."""
+        return self.invitation is not None and not self.invitation.withdrawn
 
 
 class KeyProposal(StatusModel):

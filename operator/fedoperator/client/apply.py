@@ -33,7 +33,7 @@ def _write_site(server: KubeClient, document: Document, dry_run: bool) -> list[s
                 server.resource_path(site.PLURAL), {**document, "metadata": metadata}, **_STRICT
             )
         return None
-    if _is_outdated(*(site.SiteSpec.model_validate(one["spec"]) for one in (document, existing))):
+    if is_outdated(*(site.SiteSpec.model_validate(one["spec"]) for one in (document, existing))):
         name = metadata["name"]
         raise UsageError(
             f"site {name} was invited or has joined since this file was written, so applying it "
@@ -49,7 +49,7 @@ def _write_site(server: KubeClient, document: Document, dry_run: bool) -> list[s
     return lines
 
 
-def _is_outdated(given: site.SiteSpec, stored: site.SiteSpec) -> bool:
+def is_outdated(given: site.SiteSpec, stored: site.SiteSpec) -> bool:
     """Whether `given` would give access that a later invitation has ended."""
     old, new = given.invitation, stored.invitation
     if new is None or not (given.keys or given.open_invitation):

@@ -88,7 +88,7 @@ def complete_roster(found: Manifest, file: Path) -> list[str]:
     found.training["spec"]["privacy"]["roster"] = roster.fingerprint
     lines = ["the roster is complete; its owners now compare fingerprints with each other"]
     sites = found.read_sites()
-    if by_hand := [name for name in roster.keys if sites[name].invitation is None]:
+    if by_hand := [name for name in roster.keys if not sites[name].is_invited]:
         path = file.with_name(f"roster-{roster.fingerprint[:8]}.json")
         write_atomic(path, roster.to_json())
         lines.append(f"send {path} to {', '.join(by_hand)}, for `fedtrain keys accept`")

@@ -57,7 +57,9 @@ def test_page_and_terminal_name_the_members_of_the_roster_once_it_is_accepted(si
             assert [part for part in parts if part not in said] == []
 
     work, page = invite(site), OwnerPage(site.root)
-    check_views("Data office", "Route", "beta, says the coordinator", "Message", "finished model", "twice")
+    check_views(
+        "Data office", "Route", "beta, says the coordinator", "Message", "finished model", "twice"
+    )
     page.press("roster", fingerprint=work.task.roster, confirmed="on")
     site.consents.check(work, NOW)
     check_views("beta and gamma, according to")

@@ -104,6 +104,12 @@ def join(
         raise UsageError(f"this site is {known.name}, but {invitation.name} is invited; {remedy}")
     if known is None or known.invitation != digest:
         if (text := store.read("joining", draft)) is None:
+            if store.read("agent", "key") and not (known and known.url == invitation.url):
+                raise UsageError(
+                    "this site has keys that may be for another gateway, and joining would replace "
+                    "them; use another --out or namespace, or if you no longer need them, delete "
+                    "`key` in --out or in the agent's Secret"
+                )
             text = json.dumps(_generate_keys(invitation).to_document())
             store.write("joining", {draft: text})
         new = _NewKeys.from_document(json.loads(text))

@@ -78,7 +78,11 @@ class JoinHandler:
 
     def _find_site(self, request: web.Request) -> str | None:
         specs = self._store.invited_sites().items()
-        tokens = {name: [spec.invitation.digest] for name, spec in specs if spec.invitation}
+        tokens = {
+            name: [spec.invitation.digest]
+            for name, spec in specs
+            if spec.invitation and spec.is_invited
+        }
         return keys.authenticate(request.headers.get("Authorization", ""), tokens)
 
     def _authenticate(self, request: web.Request) -> tuple[str, SiteSpec]:

@@ -22,6 +22,10 @@ from fedtrain.contract import RECIPES, splitting
 from fedtrain.contract.splitting import SplitRequest, SplitResult, SplitShare
 
 MANIFEST = "federation.yaml"
+NEEDS_PERSON = (
+    "--epsilon protects people; name the column with their IDs with --person, or add "
+    "--one-record-each if nobody has two records"
+)
 
 
 def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
@@ -51,10 +55,7 @@ def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
 def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> SplitRequest:
     is_rehearsal = options.epsilon is not None
     if is_rehearsal and not (options.person or options.one_record_each):
-        raise UsageError(
-            "--epsilon protects people; name the column with their IDs with --person, or add "
-            "--one-record-each if nobody has two records"
-        )
+        raise UsageError(NEEDS_PERSON)
     if is_rehearsal and importlib.util.find_spec("cryptography") is None:
         raise UsageError("--epsilon needs keys; install fedtrain with the extra [signing]")
     if not any(info.can_combine(columns) for info in RECIPES.values()):

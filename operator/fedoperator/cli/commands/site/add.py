@@ -1,6 +1,7 @@
 """`fedtrain site add NAME --key DIGEST`: let the agent of a site connect to the gateway."""
 
 import argparse
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -83,8 +84,9 @@ def _add_keys(spec: dict[str, Any], options: argparse.Namespace) -> dict[str, An
         remedy = f"`kubectl edit feds {options.name}` removes one"
         remedy = f"remove one from {options.to}" if options.to else remedy
         raise UsageError(f"site {options.name} has two keys already; {remedy}")
-    if "invitation" in spec and not spec["invitation"].get("used"):
-        del spec["invitation"]  # whoever has it could otherwise replace this key
+    if (given := spec.get("invitation")) and not (given.get("used") or given.get("withdrawn")):
+        invitation = site.SiteInvitation.model_validate(given)  # it could replace this key
+        spec["invitation"] = invitation.withdraw(datetime.now(UTC)).to_dict()
     if options.public_key:
         spec["publicKey"] = invited_sites.read_public_key(options.public_key, options.name)
     metadata = {"name": options.name}

@@ -34,6 +34,11 @@ def add_parser(commands: parsing.Commands) -> None:
         help="privacy budget for each person; a training without one gets shared noise and the "
         "settings that suit it",
     )
+    people = parser.add_mutually_exclusive_group()
+    people.add_argument(
+        "--person", metavar="COLUMN", help="column that identifies a person, which owners confirm"
+    )
+    people.add_argument("--one-record-each", action="store_true", help="nobody has two records")
     add("--holders", metavar="NAME,NAME", help="key holders (default: the first two sites)")
     add(
         "--colluders",
@@ -63,7 +68,8 @@ def add_parser(commands: parsing.Commands) -> None:
     add(
         "--ca",
         metavar="FILE",
-        help="if the gateway has a certificate already: its CA (PEM), or `system` for a public one",
+        help="if the gateway has a certificate already: its CA (PEM), or `system` for a public one "
+        "(default: `own`, which makes a CA)",
     )
     add("--image", help="trainer image with a digest, which sites on a cluster need")
     add(

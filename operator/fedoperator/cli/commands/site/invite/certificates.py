@@ -17,6 +17,7 @@ OWN_CA, SYSTEM = f"{FOLDER}/ca.crt", "system"
 
 _CA_NAME = "fedtrain CA"
 _MAX_AUTHORITIES = 3
+_KEY_CERT_SIGN = 5  # its bit in RFC 5280's KeyUsage
 
 
 def list_server_files(project: Path) -> list[Path]:
@@ -33,7 +34,8 @@ def issue(project: Path, host: str, *, may_create_ca: bool) -> None:
     if may_create_ca and not ca.exists():
         folder.mkdir(mode=0o700, exist_ok=True)
         (folder / ".gitignore").write_text("*\n")
-        _write_pair(ca, None, x509.BasicConstraints(ca=True, path_length=0))
+        signs_certificates = x509.KeyUsage(*(bit == _KEY_CERT_SIGN for bit in range(9)))
+        _write_pair(ca, None, x509.BasicConstraints(ca=True, path_length=0), signs_certificates)
     try:
         signer = serialization.load_pem_private_key(ca.with_suffix(".key").read_bytes(), None)
     except (OSError, ValueError, TypeError):
@@ -45,7 +47,16 @@ def issue(project: Path, host: str, *, may_create_ca: bool) -> None:
         name: x509.GeneralName = x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
         name = x509.DNSName(host.rstrip("."))
-    _write_pair(list_server_files(project)[0], signer, x509.SubjectAlternativeName([name]))
+    path, names = list_server_files(project)[0], [name]
+    if path.exists():  # sites keep the URL with which they have joined
+        try:
+            old = x509.load_pem_x509_certificate(path.read_bytes()).extensions
+            names += old.get_extension_for_class(x509.SubjectAlternativeName).value
+        except (ValueError, x509.ExtensionNotFound) as error:
+            raise UsageError(f"{path} is not the gateway's certificate; delete it") from error
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+    usage = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])
+    _write_pair(path, signer, x509.SubjectAlternativeName(dict.fromkeys(names)), issuer, usage)
 
 
 def read_authorities(file: Path) -> tuple[bytes, ...]:
@@ -69,7 +80,7 @@ def read_authorities(file: Path) -> tuple[bytes, ...]:
     return tuple(one.public_bytes(Encoding.DER) for one in found)
 
 
-def _write_pair(path: Path, signer: "Key | None", extension: "ExtensionType") -> None:
+def _write_pair(path: Path, signer: "Key | None", *extensions: "ExtensionType") -> None:
     """Write a new key and its certificate, which is the CA's own without a `signer`."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
@@ -86,9 +97,10 @@ def _write_pair(path: Path, signer: "Key | None", extension: "ExtensionType") ->
     # Both keys are in one folder, so a short life would protect nothing, and cause outages.
     builder = builder.not_valid_after(now + timedelta(days=3650 if signer else 7300))
     builder = builder.not_valid_before(now - timedelta(days=1))  # a site's clock may be behind
-    signed = builder.add_extension(extension, critical=not signer).sign(
-        signer or key, hashes.SHA256()
-    )
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=not signer)
+    own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    signed = builder.add_extension(own, critical=False).sign(signer or key, hashes.SHA256())
     text = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
     write_atomic(path.with_suffix(".key"), text, durable=True, mode=0o600)
     write_atomic(path, signed.public_bytes(Encoding.PEM).decode(), durable=True)

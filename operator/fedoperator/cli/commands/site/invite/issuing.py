@@ -9,7 +9,7 @@ from pathlib import Path
 
 from fedoperator.api.site import SiteInvitation, SiteSpec
 from fedoperator.cli.commands.site.invite import certificates, training_edits
-from fedoperator.client import changes, invited_sites, manifest
+from fedoperator.client import changes, invited_sites, manifest, training_reader
 from fedoperator.client.manifest import Manifest
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -26,7 +26,8 @@ def invite(options: argparse.Namespace) -> int:
     with manifest.edit(file) as found:
         before = copy.deepcopy(found.training)
         _check_names(found, options)
-        url, ca, is_first = _choose_gateway(found, options)
+        old_ca = invited_sites.get_setting(found, invited_sites.CA)
+        url, ca = _choose_gateway(found, options)
         tokens = {name: keys.generate_key() for name in (*options.names, *options.replace)}
         for name, token in tokens.items():
             end = (now + options.expires).replace(microsecond=0)
@@ -34,12 +35,19 @@ def invite(options: argparse.Namespace) -> int:
             found.set_site(name, SiteSpec(keys=[], invitation=entry).to_dict())
         for name, spec in found.read_sites().items():
             if name in options.remove:  # it stays, so that `apply` revokes its keys in the cluster
-                ended = spec.invitation and spec.invitation.replace(used=True, issued_at=now)
+                ended = spec.invitation and spec.invitation.withdraw(now)
                 found.set_site(name, SiteSpec(keys=[], invitation=ended).to_dict())
         needs_roster = training_edits.edit(found, options)
         found.check(f"{file} would be invalid")
         folder = file.resolve().parent
+        sites = found.read_sites().items()
+        others = [
+            name
+            for name, spec in sites
+            if name not in tokens and (spec.keys or spec.open_invitation)
+        ]
         if ca == certificates.OWN_CA:
+            is_first = old_ca != ca or not others
             certificates.issue(folder, str(parse_address(url).host), may_create_ca=is_first)
         trusted = () if ca == certificates.SYSTEM else certificates.read_authorities(folder / ca)
         lines = invited_sites.complete_roster(found, file)
@@ -55,6 +63,13 @@ def invite(options: argparse.Namespace) -> int:
     )
     if ca == certificates.OWN_CA:
         lines.append(f"the gateway's certificate is in {file.parent / certificates.FOLDER}")
+    if others and old_ca not in (None, ca):
+        remedy = "have them trust both before you change the certificate"
+        lines.append(f"warning: {', '.join(others)} still trust only the previous CA; {remedy}")
+    if options.earlier and not training_reader.is_run_dir(options.earlier):
+        lines.append(
+            f"{options.earlier} is not an --out directory, so it must be a training's name"
+        )
     invitations = [
         Invitation(url=url, name=name, token=token, needs_roster=needs_roster, authorities=trusted)
         for name, token in tokens.items()
@@ -78,8 +93,8 @@ def _check_names(found: Manifest, options: argparse.Namespace) -> None:
         raise UsageError("name the sites to invite, as in `fedtrain site invite north south west`")
 
 
-def _choose_gateway(found: Manifest, options: argparse.Namespace) -> tuple[str, str, bool]:
-    """Record the gateway's URL and CA. Returns them, and whether no site trusts a CA so far."""
+def _choose_gateway(found: Manifest, options: argparse.Namespace) -> tuple[str, str]:
+    """Record and return the gateway's URL and CA."""
     url = options.url or invited_sites.get_setting(found, invited_sites.URL)
     if url is None:
         raise UsageError("--url is missing; use one like https://fed.example.org:8443")
@@ -88,13 +103,15 @@ def _choose_gateway(found: Manifest, options: argparse.Namespace) -> tuple[str, 
         raise UsageError(f"--url {url}: use https, and the name under which sites reach you")
     known = invited_sites.get_setting(found, invited_sites.CA)
     ca = options.ca or known or certificates.OWN_CA
-    if options.ca not in (None, certificates.SYSTEM):
+    if ca == "own":
+        ca = certificates.OWN_CA
+    elif options.ca not in (None, certificates.SYSTEM):
         path, folder = Path(ca).resolve(), options.to.resolve().parent
         ca = str(path.relative_to(folder) if path.is_relative_to(folder) else path)
     metadata = found.training["metadata"]
     settings = {invited_sites.URL: url, invited_sites.CA: ca}
     metadata["annotations"] = (metadata.get("annotations") or {}) | settings
-    return url, ca, known is None
+    return url, ca
 
 
 def _describe_next(

@@ -10,6 +10,7 @@ from fedoperator.api.base import NAME_LIMIT
 from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
+from fedoperator.cli.commands.init import project
 from fedoperator.cli.commands.init.tuning import choose_tuning
 from fedoperator.client import invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
@@ -42,6 +43,7 @@ def edit(found: Manifest, options: argparse.Namespace) -> bool:
     minimum = count if minimum == len(old) else min(minimum, count)
     minimum = minimum if options.minimum is None else options.minimum
     spec["quorum"] = {"deadline": "1h"} | quorum | {"minimum": minimum}
+    _set_person(spec, options)
     if options.epsilon is not None:
         _set_budget(spec, options.epsilon)
     if options.earlier:
@@ -70,12 +72,33 @@ def _set_participants(found: Manifest, options: argparse.Namespace) -> None:
     kept = (one for one in spec["participants"] if gone.isdisjoint([one["name"], one.get("site")]))
     by_name = {one["name"]: one for one in kept}
     placed = {one.get("site") for one in by_name.values()}
-    added = [name for name, one in found.read_sites().items() if one.keys and not one.invitation]
+    added = [name for name, one in found.read_sites().items() if one.keys and not one.is_invited]
     for name in (*options.names, *options.replace, *added):
         if name not in placed:
             own = {k: v for k, v in by_name.get(name, {}).items() if k not in _OWNERS_CHOICE}
             by_name[name] = own | {"name": name, "site": name}
     spec["participants"] = list(by_name.values())
+
+
+def _set_person(spec: Spec, options: argparse.Namespace) -> None:
+    """Record the coordinator's guess at who counts as one person."""
+    is_given = options.person or options.one_record_each
+    if not spec.get("recipe"):
+        if is_given:
+            raise UsageError(
+                "--person and --one-record-each are for recipes; a script decides that"
+            )
+        return
+    data = spec["recipe"]["data"] = spec["recipe"].get("data") or {}
+    columns = data.get("columns") or {}
+    if options.person:
+        data["columns"] = columns | {"patient": options.person}
+        data.pop("oneRecordPerPatient", None)
+    elif options.one_record_each:
+        columns.pop("patient", None)
+        data["oneRecordPerPatient"] = True
+    elif options.epsilon and not (columns.get("patient") or data.get("oneRecordPerPatient")):
+        raise UsageError(project.NEEDS_PERSON)
 
 
 def _set_budget(spec: Spec, epsilon: float) -> None:
