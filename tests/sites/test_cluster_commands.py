@@ -143,3 +143,19 @@ def test_a_site_gets_at_most_two_keys(kubectl, home, capsys):
     )
     assert main.main(["site", "add", "hospital-b", "--key=abc", *home]) == 1
     assert "spec.keys[0]" in capsys.readouterr().err
+
+
+def test_an_invited_site_allows_nothing_before_it_has_the_roster(
+    kubectl, home, monkeypatch, capsys
+):
+    ask(kubectl, home, roster=roster_terms.read_fingerprint(b"{}"))
+    secret = "secret", "generic", "fedtrain-identity", "--from-literal=key=k"
+    assert kubectl("create", *secret, home[1])[0] == 0
+    answers(monkeypatch, "y\n")
+    assert main.main(["consent", NAME, *home, "--data=scans"]) == 1
+    assert "accept the roster first" in capsys.readouterr().err
+    assert not kubectl.read("fedc", NAME, home[1]).get("spec", {}).get("allow")
+    accepted = json.dumps({"stringData": {"roster.json": "{}"}})
+    assert kubectl("patch", "secret", "fedtrain-identity", home[1], f"--patch={accepted}")[0] == 0
+    answers(monkeypatch, "y\n")
+    assert main.main(["consent", NAME, *home, "--data=scans"]) == 0

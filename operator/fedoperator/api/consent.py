@@ -503,6 +503,13 @@ class RequestContext(StatusModel):
 
     network: NetworkReport | None = None
 
+    def hide_claim(self, text: str, fingerprint: str | None) -> str:
+        """Remove the request's fingerprint while it is only the coordinator's claim. An owner who
+        read that out would vouch for a roster that their site has not checked."""
+        if fingerprint and self.proposed_roster and self.site_roster != fingerprint:
+            return text.replace(fingerprint, "(not accepted yet)")
+        return text
+
 
 class AllowedTraining(StatusModel):
     """Facts about the training in spec.allow, with which later requests are compared."""

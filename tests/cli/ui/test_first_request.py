@@ -85,6 +85,28 @@ def test_a_refused_roster_has_no_form_and_no_fingerprint(site):
     assert not page.find_form("roster")
     for digits in (work.task.roster, format_fingerprint(work.task.roster)):
         assert digits not in page.render()
+    consent = site.consents.read(NAME)
+    assert work.task.roster not in "".join(prompt.format_request(consent, consent.spec, "the site"))
+
+
+def test_a_copy_of_a_file_is_refused_unless_a_column_tells_people_apart(site, tmp_path):
+    site.consents.check(work := a_ticket_recipe(), NOW)
+    page, data = OwnerPage(site.root), write_tickets(tmp_path / "data")
+    (data / "train.old.csv").write_text((data / "train.csv").read_text())
+    with pytest.raises(UsageError, match="would count twice"):
+        page.press("allow", data=data, person="", one_each="on")
+    page.press("allow", data=data, person="customer_no", one_each="")
+    assert not site.consents.check(work, NOW).violations
+
+
+def test_settings_that_are_not_saved_say_so(site, tmp_path):
+    site.consents.check(work := a_ticket_recipe(), NOW)
+    page = OwnerPage(site.root)
+    page.press("allow", data=write_tickets(tmp_path / "data"), person="", one_each="on")
+    site.consents.check(work, NOW)
+    assert "not saved" not in page.read("running")
+    page.server.keep_draft(page.find_form("change") | {"person": "customer_no", "one-each": ""})
+    assert "not saved" in page.read("running")
 
 
 def test_the_answers_fit_the_first_screen_and_only_the_digits_are_typed(site, tmp_path, reader):

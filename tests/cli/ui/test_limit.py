@@ -75,6 +75,16 @@ def test_a_lost_ledger_is_settled(site, action, spent):
     site.train(site.start(**SECOND))
 
 
+def test_a_limit_that_was_lost_with_its_ledger_rises_only_if_the_owner_types_it(site):
+    site.command("limit", 1)
+    shutil.rmtree(site.root / location.FOLDER)
+    site.restart()
+    site.consents.check(offer(budget=BUDGET), NOW)
+    with pytest.raises(UsageError, match="needs a limit of"):
+        OwnerPage(site.root).press("allow")
+    assert list_limits(site) == [1]
+
+
 def test_the_commands_take_the_agents_directory(site, tmp_path, capsys):
     for words in (["limit", "3"], ["old-noise", "accept"], ["show"]):
         assert main(["privacy", *words, f"--out={site.root}"]) == 0

@@ -51,11 +51,8 @@ def render(roster: Roster, name: str, live: Live | None) -> Raw:
 
 
 def hide_claims(body: Raw, site: SitePage) -> Raw:
-    """Remove the fingerprints that the coordinator claims for rosters that are not accepted. An
-    owner who read one out would vouch for a roster that their site has not checked."""
     for request in (*site.waiting, *site.refused):
-        if request.roster is not None and request.allow.roster is not None:
-            body = Raw(body.replace(request.allow.roster, "(not accepted yet)"))
+        body = Raw(request.context.hide_claim(body, request.allow.roster))
     return body
 
 

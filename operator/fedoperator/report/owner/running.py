@@ -12,6 +12,7 @@ from fedoperator.report.owner.values import Running, SitePage
 from fedoperator.rounds.activity_text import format_progress
 from fedtrain.contract import Role
 
+_UNSAVED = "Your changes under Change settings are not saved, so the tasks still use the old ones."
 _TASKS: dict[str, str] = {
     Role.TRAIN: "Your update",
     Role.EVALUATE: "The test of the shared model",
@@ -45,6 +46,7 @@ def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw
         _render_tasks(running.progress) if running.progress else None,
         widgets.facts(facts),
         _render_failures(running, live),
+        widgets.notice(_UNSAVED, tone="warn") if running.is_unsaved else None,
         forms.render_change(live, running.form) if live else None,
         forms.render_withdraw(live, running.form) if live else None,
         tone="info",

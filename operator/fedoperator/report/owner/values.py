@@ -142,6 +142,7 @@ class Running:
     activity: "LogLine | None" = None
     progress: SiteActivity | None = None
     is_suspended: bool = False
+    is_unsaved: bool = False
     failures: int = 0
     quotes: Sequence[str] = ()
 

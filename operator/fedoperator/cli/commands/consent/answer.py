@@ -21,6 +21,8 @@ def save(consents: Store, asked: Consent, spec: ConsentSpec, *, is_refusal: bool
     While the question was open, the agent may have written the status, and a check may have begun
     or ended. Raises UsageError.
     """
+    if isinstance(consents, ClusterConsentStore) and spec != asked.spec and not is_refusal:
+        consents.check_roster(spec)
     outcome = _describe(spec, changed=spec != asked.spec)
     for attempt in range(1, _ATTEMPTS + 1):
         latest = consents.read(asked.name)

@@ -11,6 +11,7 @@ from fedoperator.cli.cluster_consents import IDENTITY_SECRET
 from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.common.errors import UsageError
+from fedoperator.runtime import roster_terms
 from fedoperator.sites import consent_check
 from fedoperator.sites.agent.consent import roster_check
 from fedoperator.sites.consent_check import Consent
@@ -66,6 +67,16 @@ class ClusterConsentStore:
             return spec
         identity = PartyIdentity(secret_name=IDENTITY_SECRET)
         return spec.replace(give=spec.give.replace(identity=identity))
+
+    def check_roster(self, spec: ConsentSpec) -> None:
+        """Raise UsageError if `spec` would start pods at an invited site that has not accepted
+        their roster. The agent cannot hold them back, because it may not read the Secret."""
+        wanted, identity = spec.allow and spec.allow.roster, spec.give.identity
+        if wanted and identity and identity.secret_name == IDENTITY_SECRET:
+            secret = self._read_secret(IDENTITY_SECRET)
+            text = base64.b64decode((secret or {}).get("data", {}).get(ROSTER_FILE, ""))
+            if secret is not None and roster_terms.read_fingerprint(text) != wanted:
+                raise UsageError(f"accept the roster first; {roster_check.NOT_ACCEPTED[1]}")
 
     def _read_secret(self, name: str) -> Document | None:
         """A Secret, which is empty if it is missing, or None if the owner may not read it."""

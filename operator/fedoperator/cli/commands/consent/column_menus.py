@@ -1,8 +1,10 @@
 """Turns what a data folder holds into the menus and the mistakes of a request's form."""
 
+import fnmatch
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from fedoperator.api.consent import ConsentSpec
 from fedoperator.cli.commands.consent import data_files
 from fedoperator.cli.commands.consent.data_files import DataFiles
 from fedoperator.cli.commands.consent.request_form import COLUMN, FieldError
@@ -24,6 +26,20 @@ def find_mistake(found: DataFiles | None) -> FieldError | None:
     # The coordinator chooses the roles, and the field's name goes into a header.
     field = field if field.isascii() and field.isprintable() else "data"
     return FieldError(field, f"a column is missing in {found.mistake}; choose your own columns")
+
+
+def find_copy(found: DataFiles | None, spec: ConsentSpec) -> FieldError | None:
+    """If each record counts as a person, a copy like train.old.csv would void the epsilon."""
+    command, person = RecipeCommand.parse(spec.allow), spec.give.person
+    if found is None or command is None or person is None or not person.one_record_each:
+        return None
+    for pattern in (one for one in command.list_values("--files") if one.endswith(".*")):
+        names = fnmatch.filter(found.files, pattern)
+        if len(names) > 1 and any(name.rpartition(".")[0] == pattern[:-2] for name in names):
+            why = "are all read, so if one is a copy, its people would count twice"
+            remedy = "keep one file, or choose the column that identifies a person"
+            return FieldError("data", f"{join_names(names, 4)} {why}; {remedy}")
+    return None
 
 
 def add_menus(

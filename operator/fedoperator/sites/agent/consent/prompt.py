@@ -195,4 +195,6 @@ def format_request(
         lines.append("To allow it and choose the data folder, answer `y FOLDER`.")
     if len(lines) > _LONG_REQUEST:
         lines.append(f"This request has {len(lines)} lines; scroll up to read all of them.")
+    if (context := consent.status.context) is not None:
+        lines = [context.hide_claim(line, spec.allow.roster) for line in lines]
     return [escape.line(line) for line in [*lines, ""]]

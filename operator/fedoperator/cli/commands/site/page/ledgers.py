@@ -37,7 +37,15 @@ def describe_losses(root: Path) -> dict[str, values.Ledger]:
         losses = logged_spending.find_losses(root)
     except (ledger.LedgerError, OSError) as error:
         raise UsageError(str(error)) from error
-    return {name: values.Ledger(name=name, summary=one.summarize()) for name, one in losses.items()}
+    return {
+        name: values.Ledger(
+            name=name,
+            summary=one.summarize(),
+            limit=one.limit.epsilon if one.limit else None,
+            delta=one.limit.delta if one.limit else 1e-5,
+        )
+        for name, one in losses.items()
+    }
 
 
 def count_charges(ledgers: Mapping[str, Ledger]) -> Charges:
@@ -74,10 +82,16 @@ def describe(
 
 
 def find_need(
-    name: str, ledgers: Mapping[str, Ledger], allow: Permissions, missing: PrivateTraining | None
+    name: str,
+    ledgers: Mapping[str, Ledger],
+    allow: Permissions,
+    missing: PrivateTraining | None,
+    lost: values.Ledger | None,
 ) -> values.Need | None:
     """The limit that the ledger `name` needs for a request, and for charging a `missing` training.
     It is None if the owner has set one with enough room. Raises ValueError for an unusable budget.
+
+    lost: what the ledger lacks. A limit that only the audit log still has is the owner's last word.
     """
     known, budget = ledgers.get(name) or Ledger(folder=Path(name)), allow.budget
     has_begun = any(one.uid == allow.training for part in known.site for one in part.updates)
@@ -89,6 +103,9 @@ def find_need(
     if missing is not None:
         known = gaps.add_whole_budget(known, missing, "")
     delta = 1e-5 if limit is None else limit.delta
+    present, is_own = limit.epsilon if limit else None, bool(known.owner_limits)
+    if lost is not None and lost.limit is not None:
+        present, delta, is_own = lost.limit, lost.delta, False
     whole = least = [event for part in known.site for event in part.events()]
     if budget is not None and (noise := allow.shared_noise) is not None:
         settings = BudgetSettings(epsilon=budget.epsilon, delta=budget.delta, rounds=noise.rounds)
@@ -99,12 +116,10 @@ def find_need(
         fewest = accounting.MIN_SHARE * budget.epsilon
         least = [*least, accounting.whole_budget_event(fewest, budget.delta)]
         whole = [*whole, accounting.whole_budget_event(budget.epsilon, budget.delta)]
-    if known.owner_limits and limit and accounting.epsilon(least, delta) <= limit.epsilon:
+    if is_own and limit and accounting.epsilon(least, delta) <= limit.epsilon:
         return None
     epsilon = math.ceil(10 * accounting.epsilon(whole, delta)) / 10
-    return values.Need(
-        ledger=name, epsilon=epsilon, delta=delta, limit=limit.epsilon if limit else None
-    )
+    return values.Need(ledger=name, epsilon=epsilon, delta=delta, limit=present)
 
 
 def _describe_training(

@@ -74,7 +74,14 @@ def describe_site(
         gaps += [f"The record of the training {path.stem} is damaged." for path in found.unreadable]
     root = None if records is None else records.root
     describer = Describer(
-        site=site, root=root, log=digest, checks=checks, is_live=is_live, known=known, drafts=drafts
+        site=site,
+        root=root,
+        log=digest,
+        checks=checks,
+        is_live=is_live,
+        known=known,
+        lost=lost,
+        drafts=drafts,
     )
     page = _describe_consents(describer, history)
     page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(site))

@@ -3,7 +3,7 @@
 import contextlib
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -25,7 +25,7 @@ from fedoperator.cli.own_site import Site
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.report.forms import RequestForm
-from fedoperator.report.owner.values import Answers, Change, Request, Roster, Running, Trial
+from fedoperator.report.owner.values import Answers, Change, Ledger, Request, Roster, Running, Trial
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.check import files, findings
@@ -60,6 +60,7 @@ class Describer:
         checks: The id of each consent's last trial that `root` and `log` know of.
         is_live: Whether to read what may quote a record.
         known: The privacy ledgers by name, if they can be read.
+        lost: Those that lack part of the log.
     """
 
     site: Site
@@ -68,6 +69,7 @@ class Describer:
     checks: Mapping[str, str]
     is_live: bool
     known: Mapping[str, ledgers.Ledger] | None = None
+    lost: Mapping[str, Ledger] = field(default_factory=dict)
     drafts: Sequence[Draft] = ()
 
     @property
@@ -140,7 +142,8 @@ class Describer:
             texts = [text for text in texts if text not in roster_check.NOT_ACCEPTED]
         try:
             if self.known:
-                need = ledgers.find_need(request.ledger, self.known, request.allow, missing)
+                lost = self.lost.get(request.ledger)
+                need = ledgers.find_need(request.ledger, self.known, request.allow, missing, lost)
         except (ValueError, OverflowError) as error:
             texts = [*texts, f"the privacy budget is unusable: {error}"]
         obstacles = [escape.line(text) for text in texts if text]
@@ -184,6 +187,7 @@ class Describer:
             activity=activity,
             progress=consent.status.activity,
             is_suspended=is_suspended,
+            is_unsaved=give.to_dict() != consent.spec.give.to_dict(),
             failures=len(failures),
             quotes=failures if self.is_live else (),
         )
