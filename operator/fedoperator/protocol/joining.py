@@ -48,7 +48,10 @@ class Invitation:
         """Read an invitation, even if a mail has wrapped it. Raises UsageError, which never quotes
         the text."""
         body, _, checksum = "".join(text.split()).rpartition(".")
-        damaged = UsageError("the invitation is incomplete or was altered; copy all of it again")
+        damaged = UsageError(
+            "the invitation is incomplete or was altered; copy all of it again, in quotes if it "
+            "has several lines"
+        )
         found = _FORMAT.fullmatch(body)
         if not (found and checksum == _compute_checksum(body) and re.match(NAME_PATTERN, found[1])):
             raise damaged

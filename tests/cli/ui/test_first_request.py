@@ -102,10 +102,11 @@ def test_a_copy_of_a_file_is_refused_unless_a_column_tells_people_apart(site, tm
 def test_settings_that_are_not_saved_say_so(site, tmp_path):
     site.consents.check(work := a_ticket_recipe(), NOW)
     page = OwnerPage(site.root)
-    page.press("allow", data=write_tickets(tmp_path / "data"), person="", one_each="on")
+    data = write_tickets(tmp_path / "data", "Message,Queue,kunde")
+    page.press("allow", data=data, person="", one_each="on")
     site.consents.check(work, NOW)
     assert "not saved" not in page.read("running")
-    page.server.keep_draft(page.find_form("change") | {"person": "customer_no", "one-each": ""})
+    page.server.keep_draft(page.find_form("change") | {"person": "kunde", "one-each": ""})
     assert "not saved" in page.read("running")
 
 

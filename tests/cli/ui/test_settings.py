@@ -32,6 +32,23 @@ def test_allow_refuses_a_column_or_a_file_that_the_folder_lacks(site, page, tmp_
     assert site.consents.read(NAME).spec.allow is None
 
 
+def test_allow_refuses_answers_that_the_files_contradict(site, page, tmp_path):
+    data = write_tickets(tmp_path / "data")
+    with pytest.raises(FieldError, match="have the column customer_no"):
+        page.press("allow", data=data, one_each="on")
+    swapped = {"column_text": "Queue", "column_label": "Message"}
+    with pytest.raises(FieldError, match="no record is usable"):
+        page.press("allow", one_each="", person="customer_no", **swapped)
+    assert site.consents.read(NAME).spec.allow is None
+
+
+def test_the_menus_have_the_columns_of_a_file_with_semicolons(page, tmp_path):
+    data = write_tickets(tmp_path / "data")
+    (data / "train.csv").write_text("Kunde;Anliegen;Art\n17;Help, my card is lost;cards\n")
+    page.server.keep_draft(page.find_form("allow") | {"data": str(data)})
+    assert 'value="Anliegen"' in page.render()
+
+
 def test_a_new_server_offers_the_settings_of_the_trial(site, page, tmp_path):
     data = write_tickets(tmp_path / "data", "Text,Queue,kunde")
     typed = {"person": "kunde", "column_text": "Text", "labels": "Karte=cards"}
@@ -52,9 +69,10 @@ def test_a_new_server_offers_the_settings_of_the_trial(site, page, tmp_path):
 
 
 def test_changing_settings_neither_ends_nor_widens_the_consent(site, page, tmp_path):
-    page.press("allow", data=write_tickets(tmp_path / "data"), one_each="on", until="2999-01-31")
+    data = write_tickets(tmp_path / "data", "Message,Queue,kunde")
+    page.press("allow", data=data, one_each="on", until="2999-01-31")
     spec = site.consents.read(NAME).spec
     site.consents.save(NAME, spec.replace(allow=(allow := spec.allow.replace(roles=["Train"]))))
-    page.press("change", one_each="", person="customer_no")
+    page.press("change", one_each="", person="kunde")
     spec = site.consents.read(NAME).spec
-    assert (spec.allow, spec.give.person.column) == (allow, "customer_no")
+    assert (spec.allow, spec.give.person.column) == (allow, "kunde")

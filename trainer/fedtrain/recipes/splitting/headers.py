@@ -43,13 +43,15 @@ def inspect(
     columns: Sequence[tuple[str, str]],
     labels: Sequence[str],
     encoding: str | None,
+    maps_labels: bool,
 ) -> dict[str, object]:
     """Read the start of the first files as the recipe would, with a role and name in `columns`.
 
     Returns:
         Those that apply of: the `files`; the patterns that are `unmatched`; the `columns` of the
         first file, and whether it `is_table`; the `mistake` of a file that lacks a column, and the
-        column's `role`; the `problem` that has ended the reading.
+        column's `role`; whether a classifier `has_no_records`, unless it `maps_labels`;
+        the `problem` that has ended the reading.
     """
     found: dict[str, object] = {}
     columns = [(role, name) for role, name in columns if role != DOCUMENT_ROLE]
@@ -67,6 +69,8 @@ def inspect(
         reader = _READERS[recipe](options, labels)
         for name in names[:_MAX_FILES]:
             found = _read_header(reader, Path(folder, name), columns) | found
+        if recipe == "TextClassification" and names and not maps_labels and "mistake" not in found:
+            found["has_no_records"] = not any(_has_record(reader, Path(folder, n)) for n in names)
     except (FedtrainError, OSError) as error:
         found["problem"] = str(error)
     return found
@@ -79,6 +83,13 @@ def _match(folder: Path, pattern: str) -> list[str]:
         if error.reason != "NoDataFiles":
             raise
         return []
+
+
+def _has_record(reader: readers.Reader, path: Path) -> bool:
+    """Whether any record is usable, with one label or with several."""
+    both = reader, reader.with_labels(reader.labels, multi_label=True)
+    read = (one.try_read(record) for one in both for record in one.list_records(path, []))
+    return any(isinstance(content, readers.Content) for content in read)
 
 
 def _read_header(

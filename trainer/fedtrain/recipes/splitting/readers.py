@@ -40,14 +40,16 @@ class ColumnMissingError(DataError):
 class _NamingColumns(Columns):
     """Remembers the likeliest header, so that an error can say which columns a file has."""
 
-    _header: tuple[tuple[int, bool], Sequence[str]] = ((-1, False), ())
+    _header: tuple[tuple[int, ...], Sequence[str]] = ((-1,), ())
 
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         wanted = set(map(normalize_name, self._mapping.values()))
         found = super().match(names)
         if found is None:
             named = [name for name in names if name.strip()]
-            rank = len(wanted.intersection(map(normalize_name, named))), len(named) > 1
+            # A comma in a text also splits a row, which then still has its real separators.
+            is_split = set(";\t|").isdisjoint("".join(named))
+            rank = len(wanted.intersection(map(normalize_name, named))), len(named) > 1, is_split
             self._header = max(self._header, (rank, named), key=lambda header: header[0])
         return found
 

@@ -18,8 +18,13 @@ def find_mistake(found: DataFiles | None) -> FieldError | None:
     """Why the recipe would certainly fail on these files."""
     if found is not None and found.unmatched:
         names = data_files.describe_patterns(found.unmatched)
-        remedy = "add or rename your files, or choose another folder"
+        remedy = (
+            "rename your files (capitals matter), or split your table, or choose another folder"
+        )
         return FieldError("data", f"this folder lacks {names}; {remedy}")
+    if found is not None and found.has_no_records:
+        remedy = "check the columns, or give your words for the labels under More settings"
+        return FieldError("data", f"no record is usable, with a text and a known label; {remedy}")
     if found is None or not found.mistake:
         return None
     field = {"": "data", "patient": "person"}.get(found.role, COLUMN + found.role)
@@ -28,8 +33,8 @@ def find_mistake(found: DataFiles | None) -> FieldError | None:
     return FieldError(field, f"a column is missing in {found.mistake}; choose your own columns")
 
 
-def find_copy(found: DataFiles | None, spec: ConsentSpec) -> FieldError | None:
-    """If each record counts as a person, a copy like train.old.csv would void the epsilon."""
+def find_repeats(found: DataFiles | None, spec: ConsentSpec) -> FieldError | None:
+    """Why somebody may have two records although the owner says not, which would void epsilon."""
     command, person = RecipeCommand.parse(spec.allow), spec.give.person
     if found is None or command is None or person is None or not person.one_record_each:
         return None
@@ -39,6 +44,10 @@ def find_copy(found: DataFiles | None, spec: ConsentSpec) -> FieldError | None:
             why = "are all read, so if one is a copy, its people would count twice"
             remedy = "keep one file, or choose the column that identifies a person"
             return FieldError("data", f"{join_names(names, 4)} {why}; {remedy}")
+    guess = (command.person.column or "").casefold() if command.person else ""
+    if column := next((name for name in found.columns if name.casefold() == guess), None):
+        remedy = "choose it instead, which changes nothing if nobody has two records"
+        return FieldError("person", f"your files have the column {column} for people; {remedy}")
     return None
 
 

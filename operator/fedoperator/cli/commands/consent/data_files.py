@@ -35,6 +35,7 @@ class DataFiles:
     is_table: bool = False
     mistake: str = ""
     role: str = ""
+    has_no_records: bool = False
     problem: str = ""
 
 
@@ -73,6 +74,7 @@ def inspect(consent: Consent, spec: ConsentSpec, *, is_cached: bool = False) -> 
         "columns": [value.partition("=")[::2] for value in command.list_values("--column")],
         "labels": command.read_labels(),
         "encoding": encodings[-1] if encodings else None,
+        "maps_labels": bool(command.read_label_map()),
     }
     stamps = tuple((path, read_stamp(path)) for path in _list_entries(folder))
     return (_read if is_cached else _read.__wrapped__)(json.dumps(request), stamps)

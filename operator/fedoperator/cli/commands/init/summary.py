@@ -65,6 +65,7 @@ def _list_commands(result: SplitResult, choices: Choices, manifest: Path) -> Ite
     yield f"  fedtrain run {file} --out {out}"
     base = f" --base {_quote(choices.model_folder)}" if choices.model_folder else ""
     yield f"  fedtrain predict {out} NEW_FILE{base}"
+    yield "To train with others at their own sites, see `fedtrain site invite --help`."
     yield "Or upload the folders to a cluster, whose administrators can then read them:"
     yield f"  fedtrain apply {file} \\"
     claims = [*names, *[splitting.BASE_CLAIM] * (choices.model_folder is not None)]

@@ -242,7 +242,7 @@ class Site:
         on_cluster = isinstance(self.consents, ClusterConsentStore)
         request_form.check_data(consent, spec, on_cluster=on_cluster)
         found = None if on_cluster else data_files.inspect(consent, spec)
-        if mistake := column_menus.find_mistake(found) or column_menus.find_copy(found, spec):
+        if mistake := column_menus.find_mistake(found) or column_menus.find_repeats(found, spec):
             raise mistake
         return spec
 

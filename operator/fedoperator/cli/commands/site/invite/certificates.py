@@ -55,7 +55,7 @@ def issue(project: Path, host: str, *, may_create_ca: bool) -> None:
         except (ValueError, x509.ExtensionNotFound) as error:
             raise UsageError(f"{path} is not the gateway's certificate; delete it") from error
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
-    usage = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])
+    usage = x509.ExtendedKeyUsage([x509.oid.ExtendedKeyUsageOID.SERVER_AUTH])
     _write_pair(path, signer, x509.SubjectAlternativeName(dict.fromkeys(names)), issuer, usage)
 
 
