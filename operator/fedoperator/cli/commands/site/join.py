@@ -77,10 +77,8 @@ def run(options: argparse.Namespace) -> int:
     try:
         server.post("/api/v1/namespaces", {"metadata": {"name": server.namespace}})
     except ApiError as error:
-        if error.status not in (
-            403,
-            409,
-        ):  # it exists, or writing a Secret will say that it doesn't
+        # The namespace exists, or writing a Secret will say that it doesn't.
+        if error.status not in (403, 409):
             raise
     names = {"agent": _AGENT_SECRET, "identity": IDENTITY_SECRET, "joining": "fedtrain-joining"}
     try:
@@ -97,6 +95,7 @@ def run(options: argparse.Namespace) -> int:
     ]
     print(f"Unless your agent already uses {_AGENT_SECRET}, install it from your REGISTRY:")
     _print(f"  {shlex.join(command)}")
+    print("Without ReadWriteMany storage, add --set site.exchange.accessMode=ReadWriteOnce.")
     print(f"Then answer on your page:\n  fedtrain ui -n {server.namespace}")
     return 0
 
