@@ -4,7 +4,7 @@ from fedoperator.common.formatting import join_names
 from fedoperator.report import forms, markup, widgets
 from fedoperator.report.forms import Field, Live
 from fedoperator.report.markup import Raw, element, join
-from fedoperator.report.owner.values import Roster, SitePage
+from fedoperator.report.owner.values import RosterReview, SitePage
 from fedoperator.report.widgets import paragraph
 
 _WHY = (
@@ -13,7 +13,7 @@ _WHY = (
 )
 
 
-def render(roster: Roster, name: str, live: Live | None) -> Raw:
+def render(roster: RosterReview, name: str, live: Live | None) -> Raw:
     key = f"roster-{name}"
     if roster.refusal:
         title = element("h4", "Your site refuses this list of members (roster)")
@@ -60,6 +60,6 @@ def _render_term(line: str) -> Raw:
     return widgets.bullets([line[2:]]) if line.startswith("- ") else paragraph(line)
 
 
-def _render_digits(roster: Roster) -> Raw:
+def _render_digits(roster: RosterReview) -> Raw:
     digits = element("p", roster.fingerprint, class_="fingerprint")
     return join([paragraph(f"We are {roster.name}, and our digits are:"), digits])

@@ -57,8 +57,15 @@ class Answers:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Roster:
-    """A proposed roster that the site has not accepted. A refused one has no fingerprint."""
+class RosterReview:
+    """What the owner reads before accepting a roster. With a `refusal`, all else is empty, so that
+    nobody reads out the fingerprint of a roster that lacks their key.
+
+    Args:
+        name: The site's own name in it, which the owner reads out with the fingerprint.
+        others: The members who must each confirm their name and the same fingerprint.
+        changes: How it differs from the roster that the site has accepted before.
+    """
 
     refusal: str = ""
     fingerprint: str = ""
@@ -115,7 +122,7 @@ class Request:
     kept: str = ""
     answers: Answers
     is_unsaved: bool = False
-    roster: Roster | None = None
+    roster: RosterReview | None = None
     need: Need | None = None
     missing: PrivateTraining | None = None
     needs_exemption: bool = False

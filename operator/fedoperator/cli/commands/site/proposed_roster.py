@@ -7,8 +7,6 @@ difference by comparing fingerprints with the other members, each of whom has ch
 import base64
 import importlib.util
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,6 +16,7 @@ from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
+from fedoperator.report.owner.values import RosterReview
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.consent_check import Consent
 from fedtrain.contract import ROSTER_FILE
@@ -29,31 +28,12 @@ _KEY_FILE = "key"
 _ALARM = "tell the other members not to accept it, and ask the coordinator why"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Review:
-    """What the owner reads before accepting a roster. With a `refusal`, all else is empty, so that
-    nobody reads out the fingerprint of a roster that lacks their key.
-
-    Args:
-        name: The site's own name in it, which the owner reads out with the fingerprint.
-        others: The members who must each confirm their name and the same fingerprint.
-        changes: How it differs from the roster that the site has accepted before.
-    """
-
-    refusal: str = ""
-    fingerprint: str = ""
-    name: str = ""
-    others: Sequence[str] = ()
-    terms: Sequence[str] = ()
-    changes: Sequence[str] = ()
-
-
-def review(consent: Consent, server: KubeClient | None) -> Review | None:
+def review(consent: Consent, server: KubeClient | None) -> RosterReview | None:
     """None if the request has no roster that the site has yet to accept."""
     try:
         found = _check(consent, server)
     except UsageError as error:
-        return Review(refusal=escape.line(str(error)[:500]))
+        return RosterReview(refusal=escape.line(str(error)[:500]))
     return None if found is None else found[0]
 
 
@@ -80,7 +60,7 @@ def accept(consent: Consent, server: KubeClient | None, typed: str) -> str:
     return f"you have accepted the roster with {', '.join(shown.others)}"
 
 
-def _check(consent: Consent, server: KubeClient | None) -> "tuple[Review, Roster] | None":
+def _check(consent: Consent, server: KubeClient | None) -> "tuple[RosterReview, Roster] | None":
     """Raises UsageError if the roster must not be accepted."""
     asked, context = consent.status.asked, consent.status.context
     if asked is None or asked.roster is None or context is None or not context.proposed_roster:
@@ -104,7 +84,7 @@ def _check(consent: Consent, server: KubeClient | None) -> "tuple[Review, Roster
         raise UsageError(f"the coordinator has sent an invalid roster: {error}") from error
     if problem := _find_problem(roster, own.name, own.base64, asked.roster):
         raise UsageError(f"the coordinator's roster {problem}; {_ALARM}")
-    shown = Review(
+    shown = RosterReview(
         fingerprint=credentials.format_fingerprint(roster.fingerprint),
         name=own.name,
         others=[name for name in roster.keys if name != own.name],

@@ -25,7 +25,15 @@ from fedoperator.cli.own_site import Site
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.report.forms import RequestForm
-from fedoperator.report.owner.values import Answers, Change, Ledger, Request, Roster, Running, Trial
+from fedoperator.report.owner.values import (
+    Answers,
+    Change,
+    Ledger,
+    Request,
+    RosterReview,
+    Running,
+    Trial,
+)
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.check import files, findings
@@ -116,11 +124,11 @@ class Describer:
         )
         return self._add_obstacles(request, shown)
 
-    def review(self, consent: Consent) -> Roster | None:
+    def review(self, consent: Consent) -> RosterReview | None:
         """The request's roster, if the owner has yet to accept it."""
         if (found := proposed_roster.review(consent, self.site.server)) is None:
             return None
-        return Roster(
+        return RosterReview(
             refusal=escape.line(found.refusal),
             fingerprint=found.fingerprint,
             name=escape.line(found.name),
