@@ -85,6 +85,20 @@ def test_a_limit_that_was_lost_with_its_ledger_rises_only_if_the_owner_types_it(
     assert list_limits(site) == [1]
 
 
+@pytest.mark.parametrize("before", [None, 2])
+def test_an_outdated_form_does_not_undo_a_lower_limit(site, before):
+    if before:
+        site.command("limit", before)
+    site.consents.check(offer(budget=BUDGET), NOW)
+    form = (page := OwnerPage(site.root)).find_form("allow") | {"limit": "3"}
+    site.command("limit", 1)
+    with pytest.raises(UsageError, match="set to 1 since"):
+        page.server.allow(form)
+    assert (site.known.own_limit.epsilon, site.consents.read(NAME).spec.allow) == (1, None)
+    page.press("allow", limit=3)
+    assert site.known.own_limit.epsilon == 3
+
+
 def test_the_commands_take_the_agents_directory(site, tmp_path, capsys):
     for words in (["limit", "3"], ["old-noise", "accept"], ["show"]):
         assert main(["privacy", *words, f"--out={site.root}"]) == 0

@@ -71,7 +71,8 @@ def list_need_fields(need: Need | None) -> list[Field]:
         field = Field(name="limit", label=_LABEL, hint=hint)
         if need.epsilon <= need.limit:
             field = Field(name="limit", label=_LABEL, hint=_LIMIT, value=f"{need.limit:.15g}")
-    return forms.list_limit_fields(field, need.ledger, need.delta, need.epsilon)
+    shown = Field(name="limit-shown", label="", value=str(need.limit or ""), kind="hidden")
+    return [*forms.list_limit_fields(field, need.ledger, need.delta, need.epsilon), shown]
 
 
 def _render_limit(ledger: Ledger, live: Live) -> Raw:

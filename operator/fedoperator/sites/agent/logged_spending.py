@@ -2,7 +2,7 @@
 
 import copy
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -115,6 +115,14 @@ def find_losses(root: Path, ledgers: Mapping[str, Ledger] | None = None) -> dict
         if (loss := _compare(logged, name, known, parts)).remedies:
             losses[name] = loss
     return losses
+
+
+def find_chosen_limit(entries: Iterable[log.Entry], name: str) -> Limit | None:
+    """The last limit that was set for the ledger `name` as a whole."""
+    logged = _Logged()
+    for entry in entries:
+        logged.add(entry)
+    return logged.chosen.get(name)
 
 
 def _compare(logged: _Logged, name: str, known: Ledger, parts: Sequence[Ledger]) -> Loss:

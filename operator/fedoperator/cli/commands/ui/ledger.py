@@ -4,7 +4,7 @@ import math
 import re
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from fedoperator.api.base import NAME_PATTERN
@@ -13,8 +13,10 @@ from fedoperator.cli.commands.consent.request_form import FieldError
 from fedoperator.cli.commands.site import claim_reader
 from fedoperator.client.volumes import pod_exec
 from fedoperator.common.errors import UsageError
+from fedoperator.sites.agent import logged_spending
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.audit import log
 
 _COMMAND = ("-P", "-m", "fedoperator.cli", "privacy")
 _ROOT_IN_POD = Path("/site")
@@ -31,6 +33,15 @@ def set_limit(consents: Store, typed: Mapping[str, str]) -> str:
     delta = _parse_number(typed.get("limit-delta", ""))
     run(consents, typed.get("limit-ledger", ""), "limit", str(epsilon), f"--delta={delta}")
     return f"your privacy limit is epsilon {epsilon:.15g}"
+
+
+def check_shown_limit(entries: Iterable[log.Entry], typed: Mapping[str, str]) -> None:
+    """Raise FieldError if a request's form would raise a limit that it did not know of."""
+    limit = logged_spending.find_chosen_limit(entries, typed.get("limit-ledger", ""))
+    shown = _parse_number(typed.get("limit-shown", "")) or math.inf
+    if limit is not None and limit.epsilon < min(shown, _parse_number(typed.get("limit", ""))):
+        change = f"your limit was set to {limit.epsilon:.15g} since this page read it"
+        raise FieldError("limit", f"{change}; answer again when the page shows that")
 
 
 def run(consents: Store, name: str, *words: str) -> None:

@@ -151,6 +151,11 @@ class Site:
             return ""
         if asked != (spec.give.ledger or DEFAULT_LEDGER):
             raise UsageError("you have chosen another ledger; check its limit, and answer again")
+        try:
+            ledger.check_shown_limit(self.reader.read_log().entries, typed)
+        except request_form.FieldError:
+            self.reader.expire()
+            raise
         return self.set_limit(typed)
 
     def _save_consent(self, consent: Consent, spec: ConsentSpec) -> str:
