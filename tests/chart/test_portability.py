@@ -103,7 +103,8 @@ def test_the_chart_upgrades_a_release_that_lacks_a_section(bare, tmp_path):
     del values["tracking"]
     (older / "values.yaml").write_text(yaml.safe_dump(values))
     bare.helm("install", "fedtrain", older, "--set=workers=5")
+    before = yaml.safe_load(bare.helm("get", "values", "fedtrain", "--output=yaml"))
     bare.helm("upgrade", "fedtrain", CHART, "--reset-then-reuse-values")
     given = yaml.safe_load(bare.helm("get", "values", "fedtrain", "--output=yaml"))
-    assert given == {"workers": 5}
+    assert (given, given["workers"]) == (before, 5)
     bare.helm("uninstall", "fedtrain")
