@@ -270,7 +270,8 @@ def a_foreign_certificate(sites: AtSites) -> tuple[str, ...]:
         (
             {"known": "bank"},
             lambda sites: sites.listen,
-            "spec.participants[1].site: the file has no FederatedSite hospital; append the one",
+            "spec.participants[1].site: the file has no FederatedSite hospital; "
+            "run `fedtrain site invite`",
         ),
         ({"site": ""}, lambda sites: sites.listen, "--listen: no participant has a site; "),
         (
