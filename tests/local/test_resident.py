@@ -1,5 +1,6 @@
 """A run with resident processes gives the same models as a run with new processes per round."""
 
+import contextlib
 import os
 import re
 import signal
@@ -125,10 +126,10 @@ def test_two_resident_torch_ranks_give_the_same_bytes(a_federation: Any, tmp_pat
         (made.folder / "train.py").write_text(DDP)
         trainer = {"image": "x", "command": ["torchrun", "train.py"], "processesPerNode": 2}
         made.of({"a": []}, rounds=3, pods=mode, trainer=trainer, evaluation={"by": "a"})
-        result = made.run()
+        with contextlib.closing(made):
+            result = made.run()
         assert result.returncode == 0, result.stderr
         digests[mode] = [r["status"]["globalModel"]["digest"] for r in made.records]
-        made.close()
     assert digests["Resident"] == digests["PerRound"]
     log = (tmp_path / "Resident" / "out" / "logs" / "linear-train-1-a-1.log").read_text()
     assert log.count("the script came to its end") == 2
