@@ -19,6 +19,7 @@ from fedtrain.contract import (
     RecordCounts,
 )
 from fedtrain.errors import ContractError, DataError
+from fedtrain.files.tensorfile import TensorFile
 from fedtrain.participant.exchange_store import Store
 from fedtrain.privacy import budget, ledger
 from fedtrain.privacy.accounting import CLIP
@@ -93,6 +94,20 @@ def test_the_bound_holds_with_two_ranks(site, tmp_path):
         sums.append(run_on_two_ranks(lambda n=attempt: measure(site, None, n), folder))
     assert (sums[1] - sums[0]).norm() == pytest.approx(CLIP, rel=1e-4)
     torch.testing.assert_close(sums[0], measure(site, ORDINARY, 3))
+
+
+def test_with_a_frozen_a_the_steps_train_only_b(tmp_path, monkeypatch):
+    site, adapters = Site(tmp_path, monkeypatch), {"aggregation": "FrozenA", "rank": 8}
+    write(site, ORDINARY)
+    begin = site.exchange.init
+    site.patch.setattr(site.exchange, "init", lambda: begin(adapters=adapters))
+    site.begin("--lora")
+    with watch_steps(site.patch) as steps:
+        site.run(task := replace(a_task(site, steps=1), adapters=adapters), words=BY_ID)
+    site.exchange.stop()
+    assert steps[0][0].norm() > CLIP
+    with TensorFile.open(site.exchange.root / task.output / "update.safetensors") as update:
+        assert {name.split(".")[-2] for name in update.tensors} == {"lora_B"}
 
 
 def test_one_schedule_spans_the_rounds_and_nothing_exact_leaves(site, capfd):

@@ -41,7 +41,8 @@ def watch_steps(patch: pytest.MonkeyPatch) -> Iterator[list[tuple[torch.Tensor, 
 
     def note(optimizer: Any, *_: Any) -> None:
         groups = optimizer.param_groups
-        parts = [one.grad.flatten() for group in groups for one in group["params"]]
+        weights = [one for group in groups for one in group["params"] if one.requires_grad]
+        parts = [one.grad.flatten() for one in weights]
         steps.append((BATCH * torch.cat(parts), groups[0]["lr"]))
 
     with patch.context() as inner, register_optimizer_step_pre_hook(note):

@@ -29,10 +29,14 @@ class PrivatePasses:
         self, runner: ModelRunner, optimizer: torch.optim.Optimizer, failures: FailedPasses
     ) -> None:
         self.recipe, self._runner, self._micro_batches = runner.recipe, runner, runner.micro_batches
-        self._optimizer, self._trained = optimizer, list_trained(optimizer)
-        self._failures = failures
+        self._optimizer, self._failures = optimizer, failures
         self._rehearsed = 0
         self._grouping = Grouping()
+
+    @property
+    def _trained(self) -> list[Tensor]:
+        # With FrozenA, `rounds` freezes some of the optimizer's weights after it was built.
+        return list_trained(self._optimizer)
 
     def rehearse(self, tuning: Tuning) -> None:
         """Make the most demanding passes, so that no real record is the first to fail.
