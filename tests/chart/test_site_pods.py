@@ -181,11 +181,15 @@ def test_a_task_moves_to_the_agents_node_without_failing(hospital, cache, tmp_pa
     job = start_task(runner, cache)
     assert placement.list_required_nodes(job["spec"]["template"]["spec"]) == {"one"}
 
-    status = job_statuses.unschedulable("1 node(s) had untolerated taint")
-    add_pod(hospital, job_statuses.pod(job, "b"), status)
+    add_pod(hospital, job_statuses.pod(job, "b"), unschedulable("1 node(s) had untolerated taint"))
     waiting = read_waiting(runner, cache, tmp_path)
     assert waiting.startswith("VolumeNodeConflict: ")
     assert "fedtrain-site (on node one with pod agent)" in waiting
+
+
+def unschedulable(message):
+    condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
+    return {"conditions": [condition | {"message": message}]}
 
 
 def read_waiting(runner, cache, folder):
@@ -197,7 +201,7 @@ def read_waiting(runner, cache, folder):
 
 def test_the_consent_names_an_unbound_claim_until_the_job_is_gone(hospital, cache, tmp_path):
     runner = JobRunner(cache, "hospital-a", hospital.read_chart())
-    status = job_statuses.unschedulable(job_statuses.UNBOUND)
+    status = unschedulable("pod has unbound immediate PersistentVolumeClaims")
     add_pod(hospital, job_statuses.pod(start_task(runner, cache), "c"), status)
     assert "ClaimUnbound: PersistentVolumeClaim 'ct-scans'" in read_waiting(runner, cache, tmp_path)
     runner.stop(runner.statuses()[an_offer().id])
@@ -258,17 +262,3 @@ def test_a_probe_that_does_not_run_shows_nothing(hospital, cache, monkeypatch):
     end_probe(hospital, probe.EXIT_CODES["Enforced"])
     monkeypatch.setattr(probe_job, "TIME_LIMIT", 0.2)
     assert "has not finished" in explain(job)
-
-
-def test_a_task_starts_again_if_its_scheduler_has_missed_the_binding(hospital, cache):
-    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
-    path = hospital.owner.core_path("persistentvolumeclaims", "fedtrain-site")
-    hospital.owner.merge_patch(f"{path}/status", {"status": {"phase": "Bound"}})
-    pod = job_statuses.pod(start_task(runner, cache), "d")
-    for volume in pod["spec"]["volumes"]:
-        volume.get("persistentVolumeClaim", {})["claimName"] = "fedtrain-site"
-    add_pod(hospital, pod, job_statuses.unschedulable(job_statuses.UNBOUND))
-    runner.poll()
-    assert not runner.statuses()[an_offer().id].finished
-    runner.poll()
-    assert not runner.statuses()

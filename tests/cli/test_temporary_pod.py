@@ -12,7 +12,7 @@ import yaml
 from fedoperator.cli import main
 from fedoperator.client.training_reader import ClusterSource
 from fedoperator.client.volumes import temporary_pod
-from fedoperator.client.volumes.temporary_pod import Mount, start
+from fedoperator.client.volumes.temporary_pod import Mount
 from fedoperator.client.volumes.training_pods import TrainingPods
 from fedoperator.resources import placement
 from fedtrain import contract
@@ -21,7 +21,6 @@ from fedtrain.privacy import ledger
 from tests.support.aggregation.federation import Federation, read_tensors, write_tensors
 from tests.support.claim_folders import write_files
 from tests.support.claim_namespace import FLAGS, Lab, lab
-from tests.support.controller import job_statuses
 
 __all__ = ["lab"]  # fixtures
 pytestmark = pytest.mark.apiserver
@@ -83,30 +82,6 @@ def test_a_pod_that_waits_names_the_cause(lab: Lab) -> None:
     assert "has no volume: one node only" in temporary_pod.explain(server, pod)
     pod["status"]["containerStatuses"] = [{"state": {"waiting": {"reason": "ImagePullBackOff"}}}]
     assert "'controller' cannot be pulled; check --image" in temporary_pod.explain(server, pod)
-
-
-def test_the_pod_is_replaced_if_its_scheduler_has_missed_the_binding(lab: Lab, monkeypatch) -> None:
-    lab.apply()
-    lab.create_claim("north")
-    server, post, path = lab.server, type(lab.server).post, lab.server.core_path("pods")
-    server.merge_patch(f"{server.claim_path('north')}/status", {"status": {"phase": "Bound"}})
-    running = {"containerStatuses": [{"name": temporary_pod.CONTAINER, "state": {"running": {}}}]}
-    statuses = [job_statuses.unschedulable(job_statuses.UNBOUND), running]
-
-    def schedule(self, to, body):
-        made = post(self, to, body)
-        if to == path:
-            name = made["metadata"]["name"]
-            server.merge_patch(f"{path}/{name}/status", {"status": statuses.pop(0)})
-        return made
-
-    monkeypatch.setattr(type(server), "post", schedule)
-    monkeypatch.setattr(temporary_pod, "_QUIET_SECONDS", 0)
-    with start(server, find_pods(lab).build("x", [Mount("north")]), timeout=20) as execute:
-        (pod,) = server.list(path)
-        assert temporary_pod.has_prefix(pod, "triage-x")
-        assert pod["metadata"]["name"] in execute.args
-    assert not server.list(path)
 
 
 @pytest.mark.parametrize("is_fetched", [False, True])

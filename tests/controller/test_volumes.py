@@ -338,21 +338,3 @@ async def test_a_claim_that_only_waits_for_a_node_is_not_blamed(cluster):
     await cluster.add_node("a", cpu=0.01)
     await cluster.apply(on_disks())
     assert EXCHANGE not in await cluster.says("Unschedulable", "Insufficient cpu")
-
-
-async def test_a_pod_is_replaced_for_free_if_its_scheduler_has_missed_the_binding(cluster):
-    await cluster.add_node("a")
-    await cluster.apply(on_disks(["north"], schedulerName="played"))
-    await cluster.provision()
-    await cluster.finish("prepare")
-
-    async def list_pods(attempt=1):
-        query = {"labelSelector": f"fedtrain.dev/role=init,fedtrain.dev/attempt={attempt}"}
-        return (await cluster.api.request("GET", cluster.path("pods"), query=query))["items"]
-
-    (pod,) = await cluster.until(list_pods)
-    await cluster._write_pod_status(pod, job_statuses.unschedulable(job_statuses.UNBOUND))
-    await cluster.until(lambda: list_pods(attempt=2))
-    init = (await cluster.rounds())[-1]["status"]["init"]
-    assert (init["failure"], init["lastFailure"].partition(":")[0]) == ("Free", "BindingMissed")
-    assert "digits-init-0-north-1" not in await cluster.jobs()

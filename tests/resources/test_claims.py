@@ -2,8 +2,7 @@
 
 import pytest
 
-from fedoperator.resources import claims, volume_conflicts
-from tests.support.controller import job_statuses
+from fedoperator.resources import claims
 
 
 def a_claim(size="2Gi", mode="ReadWriteOnce", **spec):
@@ -59,21 +58,3 @@ def test_the_remedy_for_the_gateways_claim_names_the_charts_value(mode, value):
     message = claims.explain_unbound(claim, "refused").message
     assert f"gateway.exchange.{value}" in message
     assert message.index("kubectl delete pvc/fedtrain-sites") < message.index("helm upgrade")
-
-
-@pytest.mark.parametrize(
-    ("message", "phase", "other", "expected"),
-    [
-        (job_statuses.UNBOUND, "Bound", {"emptyDir": {}}, True),
-        (job_statuses.UNBOUND, "Pending", {}, False),
-        (job_statuses.UNBOUND, "Bound", {"persistentVolumeClaim": {"claimName": "unread"}}, False),
-        (job_statuses.UNBOUND, "Bound", {"ephemeral": {}}, False),
-        ("Insufficient cpu", "Bound", {}, False),
-    ],
-    ids=["missed", "only-reserved", "unreadable", "injected", "full"],
-)
-def test_the_scheduler_is_doubted_only_if_every_claim_is_bound(message, phase, other, expected):
-    claim = a_claim(volumeName="disk") | {"status": {"phase": phase}}
-    spec = {"volumes": [{"persistentVolumeClaim": {"claimName": "digits-exchange"}}, other]}
-    pod = {"spec": spec, "status": job_statuses.unschedulable(message)}
-    assert volume_conflicts.is_binding_missed(pod, [claim]) is expected

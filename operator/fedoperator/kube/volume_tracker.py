@@ -66,7 +66,7 @@ class VolumeTracker:
         self, workload: WorkloadStatus, job: Object, pods: Sequence[Object]
     ) -> WorkloadStatus:
         """Say why a workload is pending, from its events and claims. It fails for free if another
-        attempt would get a node, or a better one; its Job must then be deleted."""
+        attempt would get a better node; its Job must then be deleted."""
         problem = workload.problem
         is_unscheduled = problem is not None and problem.reason in job_status.UNSCHEDULED
         events = [] if is_unscheduled else await self._cluster.list_job_events(job, pods)
@@ -95,9 +95,6 @@ class VolumeTracker:
     async def _explain_unscheduled(self, workload: WorkloadStatus, pod: Object) -> WorkloadStatus:
         assert workload.problem is not None, "a pod without a node has a reason"
         found = await self.read_claims(claims.list_mounted(pod["spec"]), fresh=True)
-        if volume_conflicts.is_binding_missed(pod, found):
-            text = "the scheduler has not noticed that the pod's claims are bound"
-            return _fail_for_free(workload, text, volume_conflicts.BINDING_MISSED)
         unbound = [claim for claim in found if not claims.is_bound(claim)]
         events = [await self._cluster.list_events(claim) for claim in unbound]
         if problem := volume_conflicts.blame_unbound(unbound, events, workload.problem):
@@ -116,8 +113,6 @@ class VolumeTracker:
         return replace(workload, problem=problem)
 
 
-def _fail_for_free(
-    workload: WorkloadStatus, message: str, reason: str = volume_conflicts.MULTI_ATTACH
-) -> WorkloadStatus:
-    result = TaskResult.from_failure(Failure.FREE, reason, message)
+def _fail_for_free(workload: WorkloadStatus, message: str) -> WorkloadStatus:
+    result = TaskResult.from_failure(Failure.FREE, volume_conflicts.MULTI_ATTACH, message)
     return result.apply_to(workload)

@@ -1,4 +1,4 @@
-"""Explains a pod that waits because its volume is unbound, or is on another node."""
+"""Explains a pod that waits because its ReadWriteOnce volume is on another node."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -10,9 +10,6 @@ from fedoperator.rounds.observed import Problem
 
 MULTI_ATTACH = "MultiAttach"
 """Reason of an attempt that is repeated on another node, because of where its volume is."""
-
-BINDING_MISSED = "BindingMissed"
-"""Reason of an attempt that is repeated because the scheduler takes a bound claim for unbound."""
 
 _UNBOUND = re.compile("unbound immediate|binding volumes|volumes to bind|enough free storage")
 _ELSEWHERE = re.compile(
@@ -34,21 +31,6 @@ def blame_unbound(
         if claims.get_selected_node(claim) or (problem and _UNBOUND.search(problem.message)):
             return claims.explain_unbound(claim, None)
     return None
-
-
-def is_binding_missed(pod: View, found: Sequence[View]) -> bool:
-    """Whether the scheduler waits for a claim to bind, although all of the pod's claims are bound.
-
-    If it checks a pod just as a claim binds, it may not check again for five minutes
-    (kubernetes/kubernetes#93552), whereas a new pod is scheduled at once.
-    """
-    problem = pod_status.explain_pending([pod], [])
-    if problem is None or "unbound immediate" not in problem.message:
-        return False
-    # A claim that names its volume may still be waiting for it, so only the phase counts.
-    bound = {c["metadata"]["name"] for c in found if c.get("status", {}).get("phase") == "Bound"}
-    has_own_claim = any("ephemeral" in volume for volume in pod["spec"].get("volumes") or ())
-    return bound.issuperset(claims.list_mounted(pod["spec"])) and not has_own_claim
 
 
 def list_unattached(

@@ -50,9 +50,7 @@ from fedoperator.rounds.quorum import QuorumState
 from fedoperator.verdicts import main_metric
 from fedtrain.contract import Role
 
-_TRANSIENT = frozenset(
-    {"BindingMissed", "Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"}
-)
+_TRANSIENT = frozenset({"Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"})
 """Reasons of failures that rarely recur in the next attempt, and so do not block a training."""
 
 _HARMLESS = frozenset({"", DOWNLOADING, *_TRANSIENT})

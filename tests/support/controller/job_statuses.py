@@ -162,11 +162,3 @@ def _condition(kind: str, reason: str, message: str) -> Object:
         "lastTransitionTime": time(),
         "lastProbeTime": time(),
     }
-
-
-UNBOUND = "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found"
-
-
-def unschedulable(message: str) -> Object:
-    condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
-    return {"phase": "Pending", "conditions": [condition | {"message": message}]}

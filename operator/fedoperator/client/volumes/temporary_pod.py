@@ -92,7 +92,7 @@ def build_pod(prefix: str, image: str, mounts: Sequence[Mount], settings: PodSet
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
-            "name": _choose_name(prefix),
+            "name": f"{_shorten(prefix)}-{uuid.uuid4().hex[:8]}",
             "labels": settings.labels | LABELS,
             "annotations": dict(settings.annotations),
         },
@@ -149,10 +149,6 @@ def has_prefix(pod: Document, prefix: str) -> bool:
     return name.rpartition("-")[0] == _shorten(prefix) and LABELS.items() <= labels.items()
 
 
-def _choose_name(prefix: str) -> str:
-    return f"{_shorten(prefix)}-{uuid.uuid4().hex[:8]}"
-
-
 def _shorten(prefix: str) -> str:
     return prefix[:54].rstrip(".-")
 
@@ -171,28 +167,23 @@ def start(
     selector = ",".join(map("=".join, LABELS.items()))
     for old in filter(has_ended, server.list(server.core_path("pods"), labelSelector=selector)):
         server.delete(server.core_path("pods", old["metadata"]["name"]))
-    name, began = pod["metadata"]["name"], time.monotonic()
+    name = pod["metadata"]["name"]
     try:
         server.post(server.core_path("pods"), pod)
-        while not _wait_until_running(server, name, began, timeout):
-            server.delete(server.core_path("pods", name))
-            name = _choose_name(name.rpartition("-")[0])
-            metadata = pod["metadata"] | {"name": name}
-            server.post(server.core_path("pods"), pod | {"metadata": metadata})
+        _wait_until_running(server, name, timeout)
         yield functools.partial(pod_exec.execute, server, name, CONTAINER)
     finally:
         server.delete(server.core_path("pods", name))
 
 
-def _wait_until_running(server: KubeClient, name: str, began: float, timeout: float) -> bool:
-    """Return True when the pod runs, or False if a new pod would start sooner."""
-    next_note, noted = time.monotonic() - began + _QUIET_SECONDS, ""
+def _wait_until_running(server: KubeClient, name: str, timeout: float) -> None:
+    began, next_note, noted = time.monotonic(), _QUIET_SECONDS, ""
     while pod := server.read(server.core_path("pods", name)):
         status, waited = pod.get("status", {}), time.monotonic() - began
         own = (c for c in status.get("containerStatuses", ()) if c["name"] == CONTAINER)
         state: Document = next((container.get("state", {}) for container in own), {})
         if "running" in state:
-            return True
+            return
         if has_ended(pod):
             cause = status.get("message") or state.get("terminated", {}).get("message")
             raise UsageError(f"the pod {name} has ended: {cause or status['phase']}")
@@ -202,8 +193,6 @@ def _wait_until_running(server: KubeClient, name: str, began: float, timeout: fl
             cause = explain(server, pod)
             raise UsageError(f"the pod {name} did not start within {timeout:.0f} s: {cause}")
         if waited >= next_note:
-            if volume_conflicts.is_binding_missed(pod, _read_awaited_claims(server, pod)):
-                return False
             if (cause := explain(server, pod)) != noted:
                 print(escape.line(f"waiting for the pod {name}: {cause}"), file=sys.stderr)
             next_note, noted = waited + _QUIET_SECONDS, cause
@@ -218,21 +207,16 @@ def explain(server: KubeClient, pod: Document) -> str:
         images = ", ".join(repr(one["image"]) for one in pod["spec"]["containers"])
         remedy = "check --image if you passed it, or else the chart's image and pull secrets"
         return f"image {images} cannot be pulled; {remedy}"
-    unbound = [claim for claim in _read_awaited_claims(server, pod) if not claims.is_bound(claim)]
-    events = [_list_events(server, claim) for claim in unbound]
-    problem = volume_conflicts.blame_unbound(unbound, events, problem) or problem
-    return problem.message if problem else "its node is pulling the image or mounting the volumes"
-
-
-def _read_awaited_claims(server: KubeClient, pod: Document) -> list[Document]:
-    """The claims of a pod that has no node yet."""
     names = [] if pod["spec"].get("nodeName") else claims.list_mounted(pod["spec"])
     try:
-        return [claim for name in names if (claim := server.read_claim(name))]
+        unbound = [c for n in names if (c := server.read_claim(n)) and not claims.is_bound(c)]
     except ApiError as error:
         if error.status != 403:  # a download does not need the right to read claims
             raise
-        return []
+        unbound = []
+    events = [_list_events(server, claim) for claim in unbound]
+    problem = volume_conflicts.blame_unbound(unbound, events, problem) or problem
+    return problem.message if problem else "its node is pulling the image or mounting the volumes"
 
 
 def _list_events(server: KubeClient, about: Document) -> list[Document]:

@@ -15,7 +15,7 @@ COORDINATOR, ADMINISTRATOR, OWNER = "The coordinator", "The cluster's administra
 _PASSING = frozenset(
     {"", "Downloading", "Uploading", "UploadOverdue", "Queued", "Fetching", "ModelDamaged"}
     | {"Disrupted", "NodeLost", "PodRejected", "ResultLost", "Late", "Removed", "RoundGivenUp"}
-    | {"BindingMissed", "MultiAttach"}
+    | {"MultiAttach"}
 )
 """Reasons of tasks that need nobody's help."""
 

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Protocol
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.resources.volume_conflicts import BINDING_MISSED, MULTI_ATTACH
+from fedoperator.resources.volume_conflicts import MULTI_ATTACH
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.runner.workloads import Residence
@@ -62,7 +62,7 @@ class Host(Runner, Protocol):
 
 
 def is_misplaced(workload: WorkloadStatus) -> bool:
-    """Whether a task waits on another node than its volume, or needlessly has none. Its runner
-    then stops it, so that it can be started again on the right one."""
+    """Whether a task waits on another node than its volume. Its runner then stops it, so that it
+    can be started again on the right one."""
     problem = None if workload.finished else workload.problem
-    return problem is not None and problem.reason in (BINDING_MISSED, MULTI_ATTACH)
+    return problem is not None and problem.reason == MULTI_ATTACH
