@@ -299,6 +299,35 @@ def test_a_refused_pod_is_known_from_the_jobs_events_only():
     assert (found.problem.reason, found.problem.message) == ("FailedCreate", "exceeded quota")
 
 
+@pytest.mark.parametrize(
+    ("history", "expected"),
+    [
+        ("FailedScheduling:1 Scheduled:1", None),
+        ("FailedScheduling:1", None),  # events can be lost
+        ("FailedScheduling:1 Scheduled:1 FailedAttachVolume:1", "FailedAttachVolume"),
+        ("FailedMount:1 Pulling:1", None),
+        ("FailedAttachVolume:1 FailedCreatePodSandBox:2 Pulled:3", None),
+        ("Pulled:1 FailedMount:2", "FailedMount"),
+        ("FailedCreate:1 SuccessfulCreate:2", None),
+        ("SuccessfulCreate:1 FailedCreate:1 Pulling:2", "FailedCreate"),  # of a second pod
+    ],
+)
+def test_a_warning_explains_a_wait_only_until_it_is_overcome(history, expected):
+    events = [
+        {
+            "type": "Warning" if reason.startswith("Failed") else "Normal",
+            "reason": reason,
+            "involvedObject": {"uid": "job" if reason.endswith("Create") else "pod"},
+            "lastTimestamp": f"2026-01-01T00:00:0{second}Z",
+        }
+        for reason, second in (word.split(":") for word in history.split())
+    ]
+    pod = a_pod({"waiting": {"reason": "ContainerCreating"}}, "Pending")
+    pod |= {"spec": {"nodeName": "a"}, "metadata": pod["metadata"] | {"uid": "pod"}}
+    problem = read_job(a_job(), [pod], events).problem
+    assert (problem and problem.reason) == expected
+
+
 def test_pods_are_asked_for_only_when_a_job_alone_does_not_tell_enough():
     early, late = START + timedelta(seconds=29), START + timedelta(seconds=30)
     assert not needs_pods(a_job(), early)

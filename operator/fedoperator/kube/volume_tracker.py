@@ -6,7 +6,13 @@ from dataclasses import replace
 
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import claims, job_status, placement, pod_status, volume_conflicts
+from fedoperator.resources import (
+    claims,
+    job_status,
+    placement,
+    pod_events,
+    volume_conflicts,
+)
 from fedoperator.resources.metadata import Object
 from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds.observed import Failure, WorkloadStatus
@@ -75,7 +81,7 @@ class VolumeTracker:
             if is_unscheduled and not pod["spec"].get("nodeName"):
                 return await self._explain_unscheduled(workload, pod)
             if pod["spec"].get("nodeName") and (
-                self._attachments or pod_status.find_last_warning(events)
+                self._attachments or pod_events.find_last_warning(events)
             ):
                 return await self._detect_multi_attach(workload, pod, events)
         return workload

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.protocol.offers import Progress
-from fedoperator.resources import labels, pod_status
+from fedoperator.resources import labels, pod_events, pod_status
 from fedoperator.resources.metadata import View, get_label, is_deleting
 from fedoperator.resources.remote_job_status import read_heard_at, read_progress
 from fedoperator.resources.task_result import TaskResult, reason_at_site
@@ -68,7 +68,7 @@ def apply_events(
     if not workload.queued:
         return replace(workload, problem=pod_status.explain_pending(pods, events))
     # Kueue says why it took a Job back. It never resumes one whose workload it has deactivated.
-    stopped = pod_status.find_last_event(e for e in events if e.get("reason") == "Stopped")
+    stopped = pod_events.find_last_event(e for e in events if e.get("reason") == "Stopped")
     if stopped is None or workload.problem is None:
         return workload
     cause = stopped.get("message") or ""

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
+from fedoperator.resources import pod_events
 from fedoperator.resources.labels import INDEX_ANNOTATION
 from fedoperator.resources.metadata import View
 from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
@@ -79,7 +80,7 @@ def explain_pending(pods: Sequence[View], events: Sequence[View]) -> Problem | N
     for pod in pods:
         if problem := _explain_waiting_container(pod) or _explain_unschedulable(pod):
             return problem
-    if last := find_last_warning(events):
+    if last := pod_events.find_last_warning(events, pods):
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
         return Problem(reason=last.get("reason") or "Waiting", message=text)
     for pod in pods:
@@ -88,16 +89,6 @@ def explain_pending(pods: Sequence[View], events: Sequence[View]) -> Problem | N
             message = f"no scheduler has picked up pod {name}; is there one named {scheduler!r}?"
             return Problem(reason="NoScheduler", message=message)
     return None
-
-
-def find_last_event(events: Iterable[View]) -> View | None:
-    return max(
-        events, key=lambda e: e.get("lastTimestamp") or e.get("eventTime") or "", default=None
-    )
-
-
-def find_last_warning(events: Iterable[View]) -> View | None:
-    return find_last_event(event for event in events if event.get("type") == "Warning")
 
 
 def detect_stuck_sidecar(pods: Iterable[View], role: Role, now: datetime) -> Problem | None:

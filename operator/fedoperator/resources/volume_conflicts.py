@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Mapping, Sequence
 
-from fedoperator.resources import claims, placement, pod_status
+from fedoperator.resources import claims, placement, pod_events
 from fedoperator.resources.labels import is_resident
 from fedoperator.resources.metadata import View
 from fedoperator.rounds.observed import Problem
@@ -24,7 +24,7 @@ def blame_unbound(
     """Explain the claim for which a pod waits, given each claim's events and the pod's problem.
     None if it is the other way around, and the claims wait for the pod to get a node."""
     for claim, own in zip(unbound, events, strict=True):
-        if warning := pod_status.find_last_warning(own):
+        if warning := pod_events.find_last_warning(own):
             return claims.explain_unbound(claim, warning.get("message"))
     # Without a class, a claim cannot bind, whereas the others may just be waiting for the pod.
     for claim in sorted(unbound, key=lambda one: bool(one["spec"].get("storageClassName"))):

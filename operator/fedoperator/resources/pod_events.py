@@ -1,0 +1,39 @@
+"""Finds the event that explains why a Job, a pod or a claim still waits."""
+
+from collections.abc import Iterable, Sequence
+
+from fedoperator.resources.metadata import View
+
+
+def find_last_event(events: Iterable[View]) -> View | None:
+    return max(events, key=_get_time, default=None)
+
+
+def find_last_warning(events: Sequence[View], pods: Sequence[View] = ()) -> View | None:
+    """The last warning that still holds.
+
+    Events outlive their causes, so a pod that only pulls a large image may still have the warning
+    that it had no node or no volume.
+    """
+    warnings = (event for event in events if event.get("type") == "Warning")
+    return find_last_event(one for one in warnings if not _is_outdated(one, events, pods))
+
+
+def _is_outdated(warning: View, events: Sequence[View], pods: Sequence[View]) -> bool:
+    uid, time = _get_subject(warning), _get_time(warning)
+    if warning.get("reason") == "FailedScheduling":
+        return any(pod["metadata"]["uid"] == uid and pod["spec"].get("nodeName") for pod in pods)
+    own = [(one.get("reason"), _get_time(one)) for one in events if _get_subject(one) == uid]
+    if warning.get("reason") == "FailedCreate":
+        # Within one second, a Job may create one pod and be refused the next.
+        return any(reason == "SuccessfulCreate" and at > time for reason, at in own)
+    # The kubelet turns to the image only when the pod has its volumes and its network.
+    return any(reason in ("Pulling", "Pulled") and at >= time for reason, at in own)
+
+
+def _get_subject(event: View) -> str:
+    return (event.get("involvedObject") or {}).get("uid") or ""
+
+
+def _get_time(event: View) -> str:
+    return event.get("lastTimestamp") or event.get("eventTime") or ""
