@@ -165,7 +165,7 @@ test-cluster: tools test-gpu ## The tests that need Debian, root and Go: chart, 
 test-gpu: $(KERNEL) ## The GPU tests, on this machine's GPUs or else on simulated ones: minutes
 	$(TEST_GPU) -m "gpu and not release"
 
-# On two cores each part takes up to an hour, without building its tools.
+# On two cores each part can take over an hour, without building its tools.
 RELEASE_PARTS = tests cluster lowest newest older newer
 GANG = tests/controller/test_gang_scheduling.py
 TESTED_FILE = .tested
