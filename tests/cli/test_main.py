@@ -138,7 +138,7 @@ class CtrlC:
 
 sys.meta_path.insert(0, CtrlC)
 from fedoperator.cli.main import main
-sys.exit(main(["version"]))
+sys.exit(main(["validate", "-"]))
 """
 
 

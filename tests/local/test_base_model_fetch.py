@@ -263,7 +263,7 @@ def test_a_missing_network_or_package_is_named(
     with pytest.raises(UsageError, match=f"{hub.url}.*network"):
         provide(a_training(), tmp_path)
     monkeypatch.setitem(sys.modules, "huggingface_hub", None)
-    with pytest.raises(UsageError, match="pip install huggingface_hub"):
+    with pytest.raises(UsageError, match=r"the extra \[hub\]"):
         provide(a_training(), tmp_path)
 
 

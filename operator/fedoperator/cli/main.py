@@ -14,9 +14,16 @@ PLUGIN = "kubectl-fedtrain"
 COMMANDS = (
     *("init", "validate", "plan", "run", "apply", "watch", "describe", "logs", "ui", "report"),
     *("models", "track", "export", "predict", "suspend", "diff", "site", "consent", "allowlist"),
-    *("privacy", "keys"),
+    *("privacy", "keys", "completion"),
 )
 """The modules of `fedoperator.cli.commands`, in the order of --help."""
+
+_MODULES_OF = {name: (name,) for name in COMMANDS} | {
+    "resume": ("suspend",),
+    "version": (),
+    "--version": (),
+}
+"""The modules that a command line needs, by its first word."""
 
 DESCRIPTION = """\
 Federated learning on your machine or on Kubernetes: train one model without pooling the data.
@@ -34,22 +41,27 @@ Federated learning on your machine or on Kubernetes: train one model without poo
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command and return its exit code. Imports are deferred until now, because they take a
-    second and a Ctrl-C during them should not print a traceback."""
+    """Run the command and return its exit code. Imports are deferred until now, because neither a
+    Ctrl-C during them nor a missing extra should print a traceback."""
     if isinstance(sys.stdout, io.TextIOWrapper):  # an ASCII terminal gets \xf6 instead of ö
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
-        return _dispatch(sys.argv[1:] if arguments is None else list(arguments))
+        from fedtrain.common import installation
+
+        with installation.guard("this command"):
+            return _dispatch(sys.argv[1:] if arguments is None else list(arguments))
     except KeyboardInterrupt:
         return 130
 
 
 def _dispatch(arguments: list[str]) -> int:
-    from fedoperator.client.manifest import UnreadableError
     from fedoperator.common import escape
-    from fedoperator.common.errors import UsageError
+    from fedoperator.common.errors import UnreadableError, UsageError
 
-    options = build_parser(plugin=Path(sys.argv[0]).name == PLUGIN).parse_args(arguments)
+    # Importing every command takes over a second, so only --help and mistakes pay for that.
+    modules = _MODULES_OF.get(arguments[0], COMMANDS) if arguments else COMMANDS
+    parser = build_parser(plugin=Path(sys.argv[0]).name == PLUGIN, modules=modules)
+    options = parser.parse_args(arguments)
     try:
         code: int = options.act(options)
         sys.stdout.flush()
@@ -65,10 +77,13 @@ def _dispatch(arguments: list[str]) -> int:
     return code
 
 
-def build_parser(*, plugin: bool = False) -> argparse.ArgumentParser:
-    """Build the parser. `plugin` only changes the program's name to `kubectl fedtrain`."""
-    from fedoperator.cli.commands import completion
+def build_parser(
+    *, plugin: bool = False, modules: Sequence[str] = COMMANDS
+) -> argparse.ArgumentParser:
+    """Build the parser for the commands in `modules`.
 
+    `plugin` only changes the program's name to `kubectl fedtrain`.
+    """
     result = argparse.ArgumentParser(
         prog="kubectl fedtrain" if plugin else "fedtrain",
         description=DESCRIPTION,
@@ -77,9 +92,8 @@ def build_parser(*, plugin: bool = False) -> argparse.ArgumentParser:
     text = "print the version and whether the compiled aggregation kernel is available"
     result.add_argument("--version", action=_VersionAction, nargs=0, help=text)
     commands = result.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for name in COMMANDS:
+    for name in modules:
         importlib.import_module(f"fedoperator.cli.commands.{name}").add_parser(commands)
-    completion.add_parser(commands, build_parser)
     version = commands.add_parser("version", help="print the version")
     version.set_defaults(act=_print_version)
     return result

@@ -4,7 +4,6 @@ The manifest is the only record: a site's keys and the end of its invitation are
 roster follows from the sites' keys and the training. Functions take valid manifests.
 """
 
-import importlib.util
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -17,6 +16,7 @@ from fedoperator.client.manifest import Manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
 from fedoperator.common.formatting import join_first
+from fedtrain.common import installation
 
 if TYPE_CHECKING:  # the extra [signing] may be missing
     from fedtrain.identity.roster import Roster
@@ -45,8 +45,8 @@ def get_number(found: Manifest, annotation: str) -> int | None:
 
 
 def require_cryptography() -> None:
-    if importlib.util.find_spec("cryptography") is None:
-        raise UsageError("invitations need keys; install fedtrain with the extra [signing]")
+    if missing := installation.describe_missing("an invitation", "cryptography"):
+        raise UsageError(missing)
 
 
 def read_public_key(file: str, site: str) -> str:

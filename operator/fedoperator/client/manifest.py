@@ -15,9 +15,9 @@ from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.client import cluster_fields
 from fedoperator.common import yaml_text
+from fedoperator.common.errors import UnreadableError as UnreadableError
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
-from fedoperator.common.yaml_text import UnreadableError as UnreadableError
 from fedoperator.verdicts import direction
 
 

@@ -9,11 +9,9 @@ from typing import Any
 
 import yaml
 
+from fedoperator.common.errors import UnreadableError
+
 _Dumper: Any = type("_Dumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),), {})
-
-
-class UnreadableError(Exception):
-    """A file cannot be used. The message is meant for the user."""
 
 
 _MAX_NODES = 1_000_000

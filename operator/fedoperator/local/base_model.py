@@ -20,6 +20,7 @@ from fedoperator.local import console
 from fedoperator.rounds import continuation
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
+from fedtrain.common import installation
 from fedtrain.files import hub_download
 
 _FIELD = "spec.model.base"
@@ -87,8 +88,7 @@ def _download(
         from huggingface_hub import constants
         from huggingface_hub.utils.tqdm import disable_progress_bars
     except ImportError as error:
-        remedy = "pip install huggingface_hub"
-        raise UsageError(f"{_FIELD}.hub: needs the package huggingface_hub; {remedy}") from error
+        raise UsageError(installation.name_extra(f"{_FIELD}.hub", "huggingface_hub")) from error
     cache = Path(constants.HF_HUB_CACHE, f"models--{name.replace('/', '--')}")
     has_bars = not quiet and sys.stderr.isatty() and not _has_weights(cache)
     if not has_bars:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
 from fedoperator.rounds.totals import Totals, describe_series
+from fedtrain.common import installation
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -19,7 +20,7 @@ def plot_history(
         from matplotlib import pyplot
         from matplotlib.ticker import MaxNLocator
     except ImportError as error:
-        raise UsageError("matplotlib is not installed; pip install matplotlib") from error
+        raise UsageError(installation.name_extra("a plot", "matplotlib")) from error
 
     known = sorted({name for rnd in rounds for name in (*rnd.metrics, *rnd.trained())})
     for name in metrics:

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import secrets
+import shutil
 import socket
 import sys
 from collections.abc import Iterator, Mapping
@@ -17,6 +18,7 @@ from fedoperator.runtime import gpu_sharing, scratch, strategy_check
 from fedoperator.runtime.processes import Command
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
+from fedtrain.common import installation
 
 _SUPPORTED_FIELDS = frozenset(
     {"command", "args", "env", "nodes", "processesPerNode"}
@@ -134,6 +136,8 @@ class Machine:
         """The reasons why a training cannot run on this machine, each with its remedy."""
         yield from scratch.find_problems(self.folder, spec, self.claims)
         yield from strategy_check.find_problems(spec, self.scripts, inherited_env())
+        if spec.recipe and spec.parties and (missing := _describe_missing_libraries()):
+            yield missing
         requests = gpu_sharing.list_requests(spec, len(self.gpus))
         yield from (request.refusal for request in requests if request.refusal)
         for name, claim in _model_claims(spec):
@@ -252,6 +256,14 @@ def free_port() -> int:
             probe.bind(("127.0.0.1", port))
             return port
     raise OSError(f"the ports from {_PORTS.start} to {_PORTS.stop - 1} are in use")
+
+
+def _describe_missing_libraries() -> str | None:
+    """What this Python lacks for a recipe, unless another environment's torchrun will run it."""
+    torchrun = shutil.which("torchrun", path=inherited_env()["PATH"])
+    if torchrun is not None and Path(torchrun).parent != Path(sys.executable).parent:
+        return None
+    return installation.describe_missing("spec.recipe", *installation.RECIPE_MODULES)
 
 
 def _rendezvous_env() -> dict[str, str]:

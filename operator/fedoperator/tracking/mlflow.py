@@ -12,6 +12,7 @@ from typing import Any
 from fedoperator.tracking import run_data
 from fedoperator.tracking.run_data import Step, TrackedRun
 from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
+from fedtrain.common import installation
 
 UID_TAG = "fedtrain.uid"
 METRICS_PER_BATCH = 900
@@ -60,8 +61,7 @@ class MlflowTracker:
         try:
             from mlflow.tracking import MlflowClient
         except ImportError as error:
-            missing = "mlflow is not installed; pip install mlflow-skinny"
-            raise TrackerRejected(missing) from error
+            raise TrackerRejected(installation.name_extra("tracking", "mlflow")) from error
         self._uri, self._per_namespace, self._experiment_override = (
             uri.rstrip("/"),
             per_namespace,

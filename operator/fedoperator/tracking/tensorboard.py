@@ -13,6 +13,7 @@ from typing import Any, BinaryIO
 
 from fedoperator.tracking.run_data import Step, TrackedRun
 from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
+from fedtrain.common import installation
 
 FILE = "events.out.tfevents.0000000000.fedtrain"
 """TensorBoard recognises event files by the part `tfevents` of their name."""
@@ -39,8 +40,7 @@ class TensorBoardTracker:
             import tensorboard.compat.proto.event_pb2
             import tensorboard.summary.writer.record_writer  # noqa: F401
         except ImportError as error:
-            missing = "tensorboard is not installed; pip install tensorboard"
-            raise TrackerRejected(missing) from error
+            raise TrackerRejected(installation.name_extra("tracking", "tensorboard")) from error
         self._logdir, self._per_namespace = logdir, per_namespace
         self._files: dict[str, _OpenFile] = {}
 

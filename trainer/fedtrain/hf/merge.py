@@ -8,7 +8,6 @@ A model that is whole already is saved again by Transformers, which gives its te
 shapes of the original checkpoints. For some architectures, these differ from those in memory.
 """
 
-import importlib.util
 import json
 import logging
 import os
@@ -28,6 +27,7 @@ from peft.utils.integrations import dequantize_module_weight
 from transformers.utils.hub import cached_files
 
 from fedtrain import compat, export
+from fedtrain.common import installation
 from fedtrain.contract import BASE_FILES, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, base_digest
 from fedtrain.distributed.collective import SingleRank
 from fedtrain.errors import ContractError
@@ -221,8 +221,8 @@ def _read_quantization(recorded: dict[str, Any] | None) -> Any:
             f"the adapter was trained on weights quantized with {method}, which the merge cannot "
             "reproduce; export the adapter without --merge"
         )
-    if importlib.util.find_spec("bitsandbytes") is None:
-        raise ValueError("the adapter was trained on quantized weights; install bitsandbytes")
+    if missing := installation.describe_missing("an adapter for 4-bit weights", "bitsandbytes"):
+        raise ValueError(missing)
     return transformers.BitsAndBytesConfig.from_dict(recorded)  # type: ignore[no-untyped-call]
 
 

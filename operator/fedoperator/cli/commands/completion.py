@@ -1,10 +1,8 @@
 """`fedtrain completion bash|zsh|tcsh`: print a completion script for a shell, made by shtab."""
 
 import argparse
-from collections.abc import Callable
 
-from fedoperator.cli import parsing
-from fedoperator.common.errors import UsageError
+from fedoperator.cli import main, parsing
 
 SHELLS = ("bash", "zsh", "tcsh")
 DESCRIPTION = """\
@@ -15,21 +13,16 @@ Generate a shell completion script. To install it:
   tcsh   fedtrain completion tcsh > ~/.fedtrain.tcsh, then source that file"""
 
 
-def add_parser(
-    commands: parsing.Commands, build_parser: Callable[[], argparse.ArgumentParser]
-) -> None:
-    """`build_parser` creates the top-level parser, from which the script is generated."""
+def add_parser(commands: parsing.Commands) -> None:
     completion = parsing.add_command(
         commands, "completion", help="generate a shell completion script", description=DESCRIPTION
     )
     completion.add_argument("shell", choices=SHELLS, help="target shell")
-    completion.set_defaults(act=lambda options: run(options.shell, build_parser()))
+    completion.set_defaults(act=lambda options: run(options.shell, main.build_parser()))
 
 
 def run(shell: str, parser: argparse.ArgumentParser) -> int:
-    try:
-        import shtab
-    except ImportError as error:
-        raise UsageError("shtab is not installed; pip install shtab") from error
+    import shtab
+
     print(shtab.complete(parser, shell=shell))
     return 0

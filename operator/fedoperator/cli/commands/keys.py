@@ -5,6 +5,7 @@ from pathlib import Path
 
 from fedoperator.cli import parsing, sdk
 from fedoperator.common.errors import UsageError
+from fedtrain.common import installation
 
 ABOUT = "Manage the keys that participants use to sign their updates."
 MAKE = """\
@@ -103,4 +104,6 @@ def _accept(options: argparse.Namespace) -> int:
 
 
 def _run(*arguments: str) -> int:
+    if missing := installation.describe_missing("fedtrain keys", "cryptography"):
+        raise UsageError(missing)
     return sdk.run("fedtrain.identity", *arguments)

@@ -3,7 +3,6 @@
 import argparse
 import os
 import tempfile
-from importlib.util import find_spec
 from pathlib import Path
 
 from fedoperator.cards import recipe_file
@@ -12,6 +11,7 @@ from fedoperator.cli import parsing, sdk
 from fedoperator.cli.commands import export
 from fedoperator.common.errors import UsageError
 from fedoperator.sites import results
+from fedtrain.common import installation
 from fedtrain.contract import MANIFEST_FILE, RECIPE_FILE, normalize_encoding
 
 DESCRIPTION = """\
@@ -97,8 +97,8 @@ def _parse_tokens(text: str) -> int:
 def run(options: argparse.Namespace) -> int:
     if not os.path.isfile(options.file):
         raise UsageError(f"{str(options.file)!r} is not a file; name one, such as new.csv")
-    if not all(map(find_spec, ("torch", "transformers", "peft"))):
-        raise UsageError("predict requires extra packages: pip install 'fedtrain[recipes]'")
+    if missing := installation.describe_missing("predict", *installation.RECIPE_MODULES):
+        raise UsageError(missing)
     if options.adapted is None and _is_export(given := Path(options.folder)):
         _refuse_participant(options)
         return _predict(given, options, options.base)

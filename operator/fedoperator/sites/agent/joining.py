@@ -23,6 +23,7 @@ from fedoperator.protocol.message import Message, Name
 from fedoperator.sites.agent.transport import errors
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.responses import read_json
+from fedtrain.common import installation
 
 Part = Literal["agent", "identity", "joining"]
 """Where keys are kept. On a cluster, the agent can read only the first."""
@@ -139,7 +140,7 @@ def _generate_keys(invitation: Invitation) -> _NewKeys:
     try:
         from fedtrain.identity.keys import SecretKey
     except ImportError as error:
-        raise UsageError("to join, install fedtrain with the extra [signing]") from error
+        raise UsageError(installation.name_extra("joining", "cryptography")) from error
     own = SecretKey.generate(invitation.name)
     return _NewKeys(key=keys.generate_key(), secret_key=own.line, public_key=own.public.base64)
 

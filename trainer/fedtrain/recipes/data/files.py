@@ -28,7 +28,9 @@ from fedtrain.recipes.data.record_types import (
 JSON = (".jsonl", ".ndjson", ".json")
 DELIMITED = (".csv", ".tsv")
 TEXT = (".txt", ".md")
-EXTENSIONS = (*JSON, *DELIMITED, ".parquet", ".xlsx", *TEXT)
+LIBRARIES = {".parquet": ("pyarrow",), ".xlsx": ("openpyxl",)}
+"""The formats that the standard library cannot read, and the modules that they need."""
+EXTENSIONS = (*JSON, *DELIMITED, *LIBRARIES, *TEXT)
 IGNORED_NAMES = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
 
 

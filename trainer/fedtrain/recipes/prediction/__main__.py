@@ -4,11 +4,12 @@ import os
 import signal
 import sys
 
+from fedtrain.common import installation
 from fedtrain.common.short_process import exit_quickly, import_quickly
 
 if __name__ == "__main__":
     try:
-        with exit_quickly():
+        with installation.guard("predict"), exit_quickly():
             with import_quickly():
                 from fedtrain.recipes.prediction.program import main
             if code := main():

@@ -12,8 +12,6 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-import jinja2
-
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
@@ -84,6 +82,8 @@ class ChatTemplate:
 
     def render_prompt(self, turns: Sequence[Turn]) -> str:
         """Return the text after which the model answers `turns` in use. Raises UnusableRecord."""
+        import jinja2  # `fedtrain init` imports this module even without the extra [recipes]
+
         if turns and turns[0].role == "system" and self._system_problem:
             raise UnusableRecord(f"the model's chat template {self._system_problem}")
         if any(turn.role == "system" for turn in turns[1:]) and self._drops_later_system:
@@ -166,6 +166,8 @@ class ChatTemplate:
 
     def _probe(self, turns: Sequence[Turn], *, prompt: bool = True) -> str:
         """Render a made-up conversation, alike at all participants. Raises _Unfit."""
+        import jinja2
+
         state = random.getstate()
         random.seed(0)
         try:

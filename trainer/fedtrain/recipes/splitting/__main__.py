@@ -8,6 +8,7 @@ import json
 import sys
 from pathlib import Path
 
+from fedtrain.common import installation
 from fedtrain.contract import splitting
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
@@ -30,8 +31,11 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
     """Write the data, and the keys of a rehearsal, to `folder`. Raises SplitError."""
     known = (*files.EXTENSIONS, *conll.EXTENSIONS)
     for name in (request.file, *request.test_files):
-        if Path(name).suffix.lower() not in known:
+        extension = Path(name).suffix.lower()
+        if extension not in known:
             raise SplitError(f"{name}: the format is not one of {', '.join(known)}")
+        if missing := installation.describe_missing(name, *files.LIBRARIES.get(extension, ())):
+            raise SplitError(missing)
     notes: list[str] = []
     options = DataOptions(
         files=(),

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from fedtrain.common import installation
 from fedtrain.contract import DOCUMENT_ROLE
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
@@ -123,4 +124,5 @@ def _list_flat_keys(path: Path) -> list[str]:
 
 
 if __name__ == "__main__":
-    json.dump(inspect(**json.load(sys.stdin)), sys.stdout)
+    with installation.guard("this file"):
+        json.dump(inspect(**json.load(sys.stdin)), sys.stdout)

@@ -2,11 +2,12 @@
 
 import sys
 
+from fedtrain.common import installation
 from fedtrain.common.short_process import exit_quickly, import_quickly
 from fedtrain.contract import RECIPE_OPTIONS
 
 if __name__ == "__main__":
-    with exit_quickly():
+    with installation.guard("the recipe"), exit_quickly():
         with import_quickly():
             from fedtrain.recipes.text_classification.frozen import FrozenTextClassification
             from fedtrain.recipes.text_classification.recipe import TextClassification

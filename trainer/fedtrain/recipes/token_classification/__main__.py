@@ -1,9 +1,10 @@
 """torchrun -m fedtrain.recipes.token_classification --labels='["disease"]' --files='train.*'"""
 
+from fedtrain.common import installation
 from fedtrain.common.short_process import exit_quickly, import_quickly
 
 if __name__ == "__main__":
-    with exit_quickly():
+    with installation.guard("the recipe"), exit_quickly():
         with import_quickly():
             from fedtrain.recipes.token_classification.recipe import TokenClassification
             from fedtrain.recipes.training.script import run_recipe

@@ -6,7 +6,6 @@ import sys
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
-from importlib.util import find_spec
 from pathlib import Path
 
 import yaml
@@ -21,6 +20,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import results
+from fedtrain.common import installation
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE
 
 DESCRIPTION = """\
@@ -202,8 +202,9 @@ def _download_base(found: ClusterSource, model: Path, options: argparse.Namespac
 
 
 def _check_packages(options: argparse.Namespace) -> None:
-    if options.merge and not all(map(find_spec, ("torch", "transformers", "peft"))):
-        raise UsageError("--merge requires extra packages: pip install torch transformers peft")
+    missing = installation.describe_missing("--merge", *installation.RECIPE_MODULES)
+    if options.merge and missing:
+        raise UsageError(missing)
 
 
 def _is_adapter(folder: Path) -> bool:

@@ -3,7 +3,6 @@
 import argparse
 import contextlib
 import dataclasses
-import importlib.util
 import json
 import os
 import shutil
@@ -18,6 +17,7 @@ from fedoperator.cli.commands.init import document, summary
 from fedoperator.client import manifest
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedtrain.common import installation
 from fedtrain.contract import RECIPES, splitting
 from fedtrain.contract.splitting import SplitRequest, SplitResult, SplitShare
 
@@ -56,8 +56,8 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
     is_rehearsal = options.epsilon is not None
     if is_rehearsal and not (options.person or options.one_record_each):
         raise UsageError(NEEDS_PERSON)
-    if is_rehearsal and importlib.util.find_spec("cryptography") is None:
-        raise UsageError("--epsilon needs keys; install fedtrain with the extra [signing]")
+    if is_rehearsal and (missing := installation.describe_missing("--epsilon", "cryptography")):
+        raise UsageError(missing)
     if not any(info.can_combine(columns) for info in RECIPES.values()):
         flags = " and ".join(f"--{role}" for role in columns if role != "patient")
         raise UsageError(f"{flags} do not go together; see `fedtrain init --help`")

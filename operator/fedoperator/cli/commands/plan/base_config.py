@@ -9,6 +9,7 @@ from typing import Any
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.forecast.model_shape import UnknownModelError
+from fedtrain.common import installation
 
 _FILE = "config.json"
 _HUB_SECONDS = 10.0
@@ -68,7 +69,8 @@ def _fetch(name: str, revision: str | None) -> dict[str, Any]:
     try:
         import huggingface_hub
     except ImportError as error:
-        raise UnknownModelError(f"pip install huggingface_hub, or {_LOCAL_COPY}") from error
+        missing = installation.name_extra("the download", "huggingface_hub")
+        raise UnknownModelError(f"{missing}; or {_LOCAL_COPY}") from error
     from huggingface_hub.utils.tqdm import disable_progress_bars
 
     disable_progress_bars()

@@ -5,7 +5,6 @@ difference by comparing fingerprints with the other members, each of whom has ch
 """
 
 import base64
-import importlib.util
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,6 +18,7 @@ from fedoperator.common.files import write_atomic
 from fedoperator.report.owner.values import RosterReview
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.consent_check import Consent
+from fedtrain.common import installation
 from fedtrain.contract import ROSTER_FILE
 
 if TYPE_CHECKING:  # the extra [signing] may be missing
@@ -68,8 +68,8 @@ def _check(consent: Consent, server: KubeClient | None) -> "tuple[RosterReview, 
     key, accepted = _read_identity(consent, server)
     if roster_terms.read_fingerprint(accepted) == asked.roster:
         return None
-    if importlib.util.find_spec("cryptography") is None:
-        raise UsageError("to check the roster, install fedtrain with the extra [signing]")
+    if missing := installation.describe_missing("checking the roster", "cryptography"):
+        raise UsageError(missing)
     from fedtrain.identity import credentials, keys, roster_text
     from fedtrain.identity.roster import Roster
 

@@ -13,6 +13,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.runtime import roster_terms
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.sites.consent_check import Consent
+from fedtrain.common import installation
 from fedtrain.contract import ROSTER_FILE
 
 NOT_ACCEPTED = (
@@ -58,6 +59,8 @@ class IdentityFolder:
         return stats.st_ino, stats.st_size, stats.st_ctime_ns
 
     def _read(self) -> AcceptedRoster:
+        if missing := installation.describe_missing("--identity", "cryptography"):
+            raise UsageError(missing)
         path = self.folder / ROSTER_FILE
         command = [sys.executable, "-P", "-m", "fedtrain.identity", "fingerprint", "--", str(path)]
         found = subprocess.run(command, capture_output=True, text=True)

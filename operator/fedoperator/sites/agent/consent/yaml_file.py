@@ -8,9 +8,9 @@ from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec, ConsentStatus
 from fedoperator.common import yaml_text
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import UnreadableError, UsageError
 from fedoperator.common.files import open_regular, write_atomic
-from fedoperator.common.yaml_text import UnreadableError, dump_yaml
+from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites.consent_check import Consent, parse_consent
 
 SIZE_LIMIT = 2**22
