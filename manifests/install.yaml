@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -3668,12 +3668,12 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 data:
-  controllerImage: "registry.example.com/fedtrain/controller:0.4.0"
-  trainingPods: "{\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.4.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+  controllerImage: "registry.example.com/fedtrain/controller:0.5.0"
+  trainingPods: "{\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -11493,8 +11493,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -11536,8 +11536,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -11553,8 +11553,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -11569,8 +11569,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -11591,8 +11591,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [""]
@@ -11610,8 +11610,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -11631,8 +11631,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -11650,8 +11650,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -11671,8 +11671,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -11697,8 +11697,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -11719,8 +11719,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -11752,14 +11752,14 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: "registry.example.com/fedtrain/controller:0.4.0"
+        image: "registry.example.com/fedtrain/controller:0.5.0"
         imagePullPolicy: IfNotPresent
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "registry.example.com/fedtrain/controller:0.4.0"
+          value: "registry.example.com/fedtrain/controller:0.5.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.4.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+          value: "{\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -11858,8 +11858,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -11898,8 +11898,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.4.0
-    app.kubernetes.io/version: "0.4.0"
+    helm.sh/chart: fedtrain-0.5.0
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

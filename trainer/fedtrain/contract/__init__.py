@@ -33,5 +33,5 @@ from fedtrain.contract.tasks import *
 from fedtrain.contract.text_counts import *
 from fedtrain.contract.text_encodings import *
 
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 """Version of fedtrain; the operator and the trainer library are released together."""
