@@ -1,0 +1,103 @@
+"""Which programs are forked, and what their servers import beforehand."""
+
+import os
+
+_LIBRARY = ("fedtrain.participant.loop", "fedtrain.participant.reset", "numpy.random")
+_TORCH = (*_LIBRARY, "torch._dynamo", "fedtrain.models.torch_module")  # optimizers need _dynamo
+_TRANSFORMERS = (*_TORCH, "peft", "transformers.models.llama.modeling_llama")
+
+IMPORTS = {
+    "operator": (
+        "fedoperator.cli.main",
+        "fedoperator.cli.commands.consent.answer",
+        "fedoperator.cli.commands.describe",
+        "fedoperator.cli.commands.export",
+        "fedoperator.cli.commands.privacy",
+        "fedoperator.cli.commands.run",
+        "fedoperator.cli.commands.site",
+        "fedoperator.cli.commands.ui.server",
+        "fedoperator.local.runner",
+        "fedoperator.sites.agent.run_local",
+    ),
+    "launcher": ("fedtrain.launch",),
+    "numpy": (*_LIBRARY, "fedtrain.aggregation.entrypoint", "fedtrain.hub.server"),
+    "torch": (*_TORCH, "torch.distributed.run"),
+    "transformers": (*_TRANSFORMERS, "transformers.trainer"),
+    "recipes": (
+        *_TRANSFORMERS,
+        "fedtrain.recipes.prediction.program",
+        "fedtrain.recipes.training.script",
+    ),
+}
+"""The kinds of server."""
+
+_MODULES = {
+    "fedoperator.cli": "operator",
+    "fedtrain.launch": "launcher",
+    "fedtrain.aggregation": "numpy",
+    "fedtrain.export": "numpy",
+    "fedtrain.sealing": "numpy",
+    "fedtrain.recipes.prediction": "recipes",
+    "fedtrain.recipes.sft": "recipes",
+    "fedtrain.recipes.text_classification": "recipes",
+    "fedtrain.recipes.token_classification": "recipes",
+    "fedtrain.hf": "transformers",
+    "torch.distributed.run": "torch",
+}
+"""The gateway is not among them, because it signals its parent and ends with it."""
+_SCRIPTS = {
+    "transformers": "transformers",
+    "torch": "torch",
+    "fedoperator": "operator",
+    "fedtrain": "numpy",
+}
+"""The heaviest package that a script imports at its top level decides on its server."""
+
+_READ_AT_IMPORT = (
+    *("ACCELERATE_", "ATEN_", "CUDA_", "HF_", "HOME", "LANG", "LC_", "MKL_", "OMP_", "OPENBLAS_"),
+    *("PYTHON", "PYTORCH_", "SSL_", "TORCH_", "TQDM_", "TRANSFORMERS_", "TZ", "XDG_"),
+)
+"""Prefixes of the variables that a fork would set too late, so each set of values has a server."""
+_APPLIED_BY_SERVER = ("PYTHONPATH", "PYTHONUNBUFFERED")
+OPTIONS = ("-P", "-u")
+
+
+def choose_server(words: list[str], environment: dict[str, str], root: str) -> str | None:
+    """The kind of server for Python's arguments, or None if they need a real interpreter."""
+    paths = environment.get("PYTHONPATH", "").split(os.pathsep)
+    ours = {root, f"{root}/operator", f"{root}/trainer"}
+    # Other paths may have a released version or a sitecustomize, and LD_PRELOAD simulates GPUs.
+    if f"{root}/trainer" not in paths or not ours.issuperset(paths) or "LD_PRELOAD" in environment:
+        return None
+    program = drop_options(words)
+    kind = None
+    if len(program) > 1 and program[0] == "-m":
+        kind = _MODULES.get(program[1])
+    elif program and program[0].endswith(".py") and os.path.isfile(program[0]):
+        kind = _choose_for_script(program[0])
+    if kind == "operator":
+        return kind if f"{root}/operator" in paths else None
+    # A fork would lose the threads that numpy and torch otherwise start.
+    return kind if kind == "launcher" or environment.get("OMP_NUM_THREADS") == "1" else None
+
+
+def drop_options(words: list[str]) -> list[str]:
+    while words and words[0] in OPTIONS:
+        words = words[1:]
+    return words
+
+
+def _choose_for_script(path: str) -> str | None:
+    with open(path, errors="replace") as file:
+        lines = [line for line in file if line.startswith(("import ", "from "))]
+    imported = {line.split()[1].partition(".")[0].rstrip(",") for line in lines}
+    return next((kind for package, kind in _SCRIPTS.items() if package in imported), None)
+
+
+def select_variables(environment: dict[str, str]) -> dict[str, str]:
+    """The variables with which the server must be started."""
+    return {
+        name: value
+        for name, value in sorted(environment.items())
+        if name.startswith(_READ_AT_IMPORT) and name not in _APPLIED_BY_SERVER
+    }
