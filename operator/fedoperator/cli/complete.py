@@ -10,13 +10,16 @@ import sys
 from collections.abc import Sequence
 
 from fedoperator.cli import main as command
+from fedtrain.common import installation
 
 NO_FILES, WITH_FILES = ":4", ":0"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if arguments is None else arguments) or [""]
-    found, files = find_completions(command.build_parser(plugin=True), words[:-1], words[-1])
+    with installation.guard("completion"):
+        parser = command.build_parser(plugin=True)
+    found, files = find_completions(parser, words[:-1], words[-1])
     print("\n".join([*found, WITH_FILES if files else NO_FILES]))
     return 0
 

@@ -136,8 +136,8 @@ class Machine:
         """The reasons why a training cannot run on this machine, each with its remedy."""
         yield from scratch.find_problems(self.folder, spec, self.claims)
         yield from strategy_check.find_problems(spec, self.scripts, inherited_env())
-        if spec.recipe and spec.parties and (missing := _describe_missing_libraries()):
-            yield missing
+        if spec.recipe and spec.parties and (problem := _describe_missing_libraries()):
+            yield problem
         requests = gpu_sharing.list_requests(spec, len(self.gpus))
         yield from (request.refusal for request in requests if request.refusal)
         for name, claim in _model_claims(spec):
