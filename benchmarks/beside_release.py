@@ -2,7 +2,6 @@
 
 import ctypes
 import os
-import re
 import resource
 import shutil
 import statistics
@@ -12,8 +11,6 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
-
-import yaml
 
 from fedtrain import contract
 from fedtrain.files import hub_download
@@ -34,8 +31,6 @@ def copy_versions(work: Path) -> dict[str, Path]:
     ignore = shutil.ignore_patterns("*.so", "__pycache__")
     for part in parts:
         shutil.copytree(ROOT / part, new / part, ignore=ignore)
-    for name in ("prepare.py", "ask.py"):  # Both versions do the release's work.
-        shutil.copy(old / EXAMPLE / name, new / EXAMPLE)
     subprocess.run([sys.executable, "-m", "compileall", "-q", old, new], check=True, timeout=300)
     return {RELEASE: old, TODAY: new}
 
@@ -53,13 +48,13 @@ def run_python(
         "CUDA_VISIBLE_DEVICES": "",
         **(variables or {}),
     }
-    before = _count_seconds()
+    before = count_seconds()
     command = [sys.executable, *words]
     output = subprocess.check_output(command, cwd=code, env=environment, text=True, timeout=14400)
-    return _count_seconds() - before, output
+    return count_seconds() - before, output
 
 
-def _count_seconds() -> float:
+def count_seconds() -> float:
     """Wait for all children, and return their CPU time so far."""
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
@@ -116,45 +111,6 @@ def measure_task(work: Path) -> list[str]:
         "A task of `TextClassification` trains all weights for one step, from the "
         "start of `fedtrain.launch` to its exit. The target is a ratio of at most 0.7.",
         _tabulate(rows),
-    ]
-
-
-def measure_example(work: Path, *, tiny: bool = False) -> list[str]:
-    versions = copy_versions(work)
-    document = yaml.safe_load((versions[RELEASE] / EXAMPLE / "federation.yaml").read_text())
-    spec = document["spec"]
-    if tiny:
-        spec |= {"rounds": 1, "participants": spec["participants"][:1]}
-        spec["recipe"] |= {"steps": 1, "batchSize": 1}
-        spec["evaluation"] = {"by": "Participants"}
-    hub_download.fetch(spec["model"]["base"]["hub"], None, None, early=False)  # also reads it
-    run_python(versions[TODAY], ["-c", "import peft, transformers.trainer"])
-    claims = [f"--claim={one['name']}=data/{one['name']}" for one in spec["participants"]]
-    cli, manifest = ["-m", "fedoperator.cli"], f"{EXAMPLE}/federation.yaml"
-    commands = {
-        "`prepare.py`": [f"{EXAMPLE}/prepare.py", "data"],
-        "`fedtrain run`": [*cli, "run", manifest, "--out=out", "--jobs=3", *claims],
-        "`fedtrain export --merge`": [*cli, "export", "out", "model", "--merge"],
-        "`ask.py`": [f"{EXAMPLE}/ask.py", "model", "data/north/test.csv"],
-    }
-    rows: dict[str, list[float]] = {title: [] for title in commands}
-    answers = []
-    for name, code in versions.items():
-        (code / manifest).write_text(yaml.safe_dump(document))  # the release's settings for both
-        for title, words in commands.items():
-            seconds, output = run_python(code, words)
-            rows[title].append(seconds)
-            print(f"{output}{name}: {title} took {seconds:.1f} CPU seconds", flush=True)
-            for table in code.glob("data/*/test.csv") if tiny else ():
-                table.write_text("".join(table.read_text().splitlines(keepends=True)[:3]))
-        answers.append(f"With {name}, {re.findall(r'[0-9]+ of .* accuracy .*', output)[-1]}.")
-    rows["total"] = [sum(column) for column in zip(*rows.values(), strict=True)]
-    settings = "one record to train on and two to test" if tiny else "the release's settings"
-    return [
-        f"The commands of the release's `make finetune`, with {settings}. The target for the "
-        "whole example is a ratio of at most 0.6, within three right answers of the release.",
-        _tabulate(rows),
-        " ".join(answers),
     ]
 
 

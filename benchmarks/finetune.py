@@ -3,7 +3,7 @@
     python -m benchmarks.finetune speed     # three minutes on one core
     python -m benchmarks.finetune rounds    # four minutes on two cores
     python -m benchmarks.finetune task      # two minutes on one core
-    python -m benchmarks.finetune example   # `make finetune` twice
+    python -m benchmarks.finetune example   # `make run`, and the release's `make finetune`
 
 The first two train a LoRA adapter of rank 8 for SmolLM2-135M-Instruct, on conversations in which
 the user names a diagnosis of ICD-10-CM and the assistant its chapter.
@@ -19,13 +19,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from benchmarks import beside_release, page
+from benchmarks import beside_release, page, quick_start
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PACKAGES = ("torch", "transformers", "peft", "trl")
@@ -208,8 +207,7 @@ def main() -> None:
         "speed": ("The recipe beside TRL", measure_speed),
         "rounds": ("The recipe's share of training time", measure_rounds),
         "task": ("A short task beside a release", beside_release.measure_task),
-        "example": ("`make finetune` beside a release", beside_release.measure_example),
-        "tiny-example": ("A quick trial", partial(beside_release.measure_example, tiny=True)),
+        "example": ("`make run` beside a release", quick_start.measure),
     }
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("part", choices=parts)

@@ -1,10 +1,10 @@
 """`make demo` runs the first example on a real Kubernetes on this machine.
 
 `make demo` starts the cluster, builds and loads the images, installs the chart and applies the
-example, with more rounds than `make run`. The example needs no torch, whose image takes longer to
-build than the cluster to start. `make demo` prints each round, and then what the cluster and a real
-Prometheus show. The exit code is 1 if the training does not succeed, or a metric or an answer of
-Prometheus is missing.
+example, with more rounds than `make digits`. The example needs no torch, whose image takes longer
+to build than the cluster to start. `make demo` prints each round, and then what the cluster and a
+real Prometheus show. The exit code is 1 if the training does not succeed, or a metric or
+an answer of Prometheus is missing.
 """
 
 import pathlib

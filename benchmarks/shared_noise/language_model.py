@@ -61,11 +61,11 @@ def train_together(args: argparse.Namespace) -> Path:
 
 
 def train_alone(hospital: str, args: argparse.Namespace) -> Path:
-    """The ordinary example: no privacy, and LoRA on all layers."""
+    """No privacy, LoRA on all layers, and none of the example's shortcuts."""
     spec = read_example("federation.yaml", args) | {"rounds": 1}
     spec["participants"] = [one for one in spec["participants"] if one["name"] == hospital]
-    del spec["recipe"]["steps"]
-    spec["recipe"]["epochs"] = ALONE_EPOCHS
+    recipe = {name: spec["recipe"][name] for name in ("name", "data", "systemPrompt")}
+    spec["recipe"] = recipe | {"epochs": ALONE_EPOCHS, "batchSize": 8, "learningRate": 0.001}
     return run(f"alone-{hospital}", spec, args)
 
 

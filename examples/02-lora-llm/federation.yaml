@@ -1,10 +1,10 @@
 # Three hospitals teach a pretrained language model which specialty treats a diagnosis.
-# `make finetune` runs this file; docs/tutorial/finetune.md explains it.
+# `make run` runs this file; docs/tutorial/finetune.md explains it.
 apiVersion: fedtrain.dev/v1alpha1
 kind: FederatedTraining
 metadata: {name: specialties}
 spec:
-  rounds: 4
+  rounds: 8
   pods: Resident                            # keep workers running between rounds
   model:
     base: {hub: HuggingFaceTB/SmolLM2-135M-Instruct}
@@ -15,11 +15,15 @@ spec:
       testFiles: ["test.*"]
       columns: {prompt: diagnosis, completion: specialty}
     systemPrompt: Answer cardiology, dermatology, gastroenterology, neurology, pulmonology or urology.
-    steps: 10                               # in each round
+    steps: 3                                # in each round
     batchSize: 8
-    learningRate: 0.001
+    learningRate: 0.002
+    schedule: Linear                        # the rate falls to zero over all rounds
+    loraLayers: 15                          # adapt only the upper half of the model, to save time
+    maxNewTokens: 12                        # let the evaluations write answers
   adapters: {aggregation: Product, rank: 8} # LoRA; leave out to train all weights
-  evaluation: {by: Participants, every: 4, baselines: [Initial, Alone]}
+  evaluation: {by: Participants, every: 8, baselines: [Initial]}
+  keep: {metric: accuracy}                  # the main metric; for text, the default is chrF
   participants:
   - {name: north, data: {claimName: north}} # a PVC, or a directory on a laptop
   - {name: south, data: {claimName: south}}

@@ -49,6 +49,13 @@ def choose_codes() -> tuple[dict[str, list[str]], list[str]]:
     return training, [code for row in rows for code in row]
 
 
+def deal_tests(tests: list[str], each: int | None) -> dict[str, list[str]]:
+    """Return each hospital's test codes. `tests` cycles through the specialties, so all occur."""
+    if each is None:
+        return dict.fromkeys(HOSPITALS, tests)
+    return {name: tests[n * each : (n + 1) * each] for n, name in enumerate(HOSPITALS)}
+
+
 def write_table(path: Path, codes: dict[str, list[str]]) -> None:
     with path.open("w", encoding="utf-8", newline="") as file:
         table = csv.writer(file)
@@ -60,8 +67,15 @@ def write_table(path: Path, codes: dict[str, list[str]]) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("folder", type=Path, help="gets the two tables")
-    folder = parser.parse_args().folder
+    parser.add_argument(
+        "--tests-each",
+        type=int,
+        metavar="N",
+        help="give each hospital N test records of its own, instead of the same 120",
+    )
+    args = parser.parse_args()
+    folder = args.folder
     folder.mkdir(parents=True, exist_ok=True)
     training, tests = choose_codes()
     write_table(folder / "train.csv", training)
-    write_table(folder / "test.csv", dict.fromkeys(HOSPITALS, tests))
+    write_table(folder / "test.csv", deal_tests(tests, args.tests_each))

@@ -1,4 +1,4 @@
-# The training of federation.yaml with a privacy budget; README.md has the command and the result.
+# The task of federation.yaml with a privacy budget; README.md has the command and the result.
 apiVersion: fedtrain.dev/v1alpha1
 kind: FederatedTraining
 metadata: {name: specialties-private}

@@ -26,7 +26,9 @@ ELSEWHERE = {
     "fedtrain run federation.yaml --out out": "tests/recipes/test_text_classification_runs.py",
     "fedtrain predict out": "tests/recipes/test_prediction.py",
     "helm": "tests/chart/test_documented_commands.py",
-    "make run": "test_the_readme_the_tutorial_and_make_run_do_what_they_say",
+    "make run": "tests/recipes/test_example.py",
+    "make digits": "test_the_readme_the_tutorial_and_make_digits_do_what_they_say",
+    ".ci/run": "it is what runs this",
     "make": "test_the_targets_of_make_exist; `make test` is what runs this, and demo is its parts",
     "curl -L https://dl.k8s.io/": "tests/devcluster/test_binaries.py, without the download",
     "export KUBEBUILDER_ASSETS=": "the same",
@@ -60,21 +62,22 @@ def test_the_tutorial_shows_the_files_of_its_example() -> None:
 
 
 @pytest.mark.processes
-def test_the_readme_the_tutorial_and_make_run_do_what_they_say(folder: Path) -> None:
+def test_the_readme_the_tutorial_and_make_digits_do_what_they_say(folder: Path) -> None:
     """The test runs the commands of the README and the tutorial in one checkout; a command that is
-    on both pages runs once. The test types `make run` in place of the tutorial's `fedtrain run`,
-    because `make run` runs this command. The tests' virtual environment replaces .venv, so that
-    make installs nothing.
+    on both pages runs once. The test types `make digits` in place of the tutorial's `fedtrain
+    run`, which that target runs. The tests' virtual environment replaces .venv, so that make
+    installs nothing.
     """
     for name in ("Makefile", "constraints.txt", "examples", "operator", "pyproject.toml"):
         (folder / name).symlink_to(ROOT / name)
     (folder / "trainer").symlink_to(ROOT / "trainer")
     (folder / ".venv").mkdir()
     (folder / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
-    (folder / ".venv" / "ready").touch()
+    for stamp in ("ready", "digits"):
+        (folder / ".venv" / stamp).touch()
     typed = dict.fromkeys(c for c in [*here(README), *here(LAPTOP)] if not on_a_cluster(c))
     (first,) = (command for command in typed if command.startswith("fedtrain run "))
-    said = {c: run("make run" if c == first else c, folder) for c in typed}
+    said = {c: run("make digits" if c == first else c, folder) for c in typed}
 
     # `make` prints the command that it runs.
     assert f".venv/bin/{first}\n" in said[first]
@@ -146,10 +149,9 @@ def test_the_targets_of_make_exist() -> None:
         assert f"\n{target}:" in makefile, target
 
 
-def test_the_readme_begins_with_how_to_run_it_and_with_the_tests_of_ci() -> None:
-    (targets,) = re.findall(r"^for target in (.*); do$", (ROOT / ".ci/run").read_text(), re.M)
-    expected = ["make run", *(f"make {name}" for name in targets.split() if name != "tools")]
-    assert commands(README)[: len(expected)] == expected
+def test_the_readme_begins_with_how_to_run_it_and_how_to_test_it() -> None:
+    assert commands(README)[:3] == ["make run", "make test", ".ci/run"]
+    assert "\nrun test\n" in (ROOT / ".ci/run").read_text()
 
 
 def test_images_are_built_from_targets_that_exist() -> None:
