@@ -19,11 +19,37 @@ RUN = PATH="$(VENV)/bin:$$PATH"
 help: ## Show this help
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-.PHONY: run
-run: .venv/ready ## Train a first model on this machine: three hospitals learn handwritten digits
-	@# The programs in .venv do not start after the checkout was moved. `make -n` would run $$(MAKE).
-	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
-		{ rm -r .venv && make --no-print-directory .venv/ready; }
+# Prints a line every 10 seconds while a command runs that has no progress of its own.
+WHILE = $(PYTHON) examples/waiting.py
+# Installs a part of .venv. Its programs do not start after the checkout was moved, so then it is
+# made again. This does not use $(MAKE), which `make -n` would run.
+PREPARE = if test -e .venv/ready && ! .venv/bin/fedtrain version > /dev/null 2>&1; \
+	then rm -r .venv; fi; make --silent
+
+LORA = examples/02-lora-llm
+CLAIMS = $(foreach name,north south west,--claim $(name)=runs/diagnoses/data/$(name))
+.PHONY: run finetune
+run: ## Fine-tune a pretrained language model at three hospitals, on this machine
+	@$(PREPARE) .venv/ready
+	@$(WHILE) checking .venv/bin/python $(LORA)/check.py
+	@$(PREPARE) .venv/all
+	@echo "== three hospitals teach a language model the specialty of a diagnosis: $(LORA)"
+	@rm -rf runs/diagnoses
+	@$(WHILE) "writing the tables" .venv/bin/python $(LORA)/prepare.py runs/diagnoses --tests-each 20
+	@# The example has a manifest of its own, with a system prompt, so it uses only init's folders.
+	@$(WHILE) "splitting the tables" .venv/bin/fedtrain init runs/diagnoses/train.csv \
+		--test runs/diagnoses/test.csv --prompt diagnosis --completion specialty --split-by hospital \
+		--out runs/diagnoses > runs/diagnoses/init.log
+	.venv/bin/fedtrain run $(LORA)/federation.yaml --out runs/lora --jobs 3 $(CLAIMS)
+	@.venv/bin/python $(LORA)/compare.py runs/lora
+	@echo
+	@echo "next:   . .venv/bin/activate && fedtrain predict runs/lora runs/diagnoses/test.csv"
+	@echo "docs:   docs/tutorial/finetune.md shows how to use your own model and data"
+finetune: run
+
+.PHONY: digits
+digits: ## Train a small model without torch or a download: three hospitals learn digits
+	@$(PREPARE) .venv/digits
 	@echo "== three hospitals learn handwritten digits: examples/00-first"
 	.venv/bin/fedtrain run examples/00-first/federation.yaml --out runs/first
 	@.venv/bin/fedtrain report runs/first -o runs/first.html > /dev/null
@@ -31,42 +57,9 @@ run: .venv/ready ## Train a first model on this machine: three hospitals learn h
 	@echo "next:   . .venv/bin/activate && fedtrain describe runs/first"
 	@echo "docs:   docs/tutorial/laptop.md explains the example"
 
-FINETUNE = examples/02-lora-llm
-CLAIMS = $(foreach name,north south west,--claim $(name)=runs/diagnoses/data/$(name))
-TRAIN = .venv/bin/fedtrain run $(FINETUNE)/federation.yaml --out runs/specialties --jobs 3 $(CLAIMS)
-QUESTIONS = runs/diagnoses/data/north/test.jsonl
-# Prints a line every 10 seconds while a command runs that has no progress of its own.
-WHILE = $(PYTHON) examples/waiting.py
-# Hugging Face's libraries draw bars even for a cached model.
-NO_BARS = HF_HUB_DISABLE_PROGRESS_BARS=1
-.PHONY: finetune
-finetune: .venv/finetune ## Fine-tune a pretrained language model at three hospitals, on this machine
-	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
-		{ rm -r .venv && make --no-print-directory .venv/finetune; }
-	@echo "== three hospitals teach a language model the specialty of a diagnosis: $(FINETUNE)"
-	@rm -rf runs/diagnoses
-	@$(WHILE) "writing the tables" .venv/bin/python $(FINETUNE)/prepare.py runs/diagnoses
-	@# The example has a manifest of its own, with a system prompt, so it uses only init's folders.
-	@$(WHILE) "splitting the tables" .venv/bin/fedtrain init runs/diagnoses/train.csv \
-		--test runs/diagnoses/test.csv --prompt diagnosis --completion specialty --split-by hospital \
-		--out runs/diagnoses > runs/diagnoses/init.log
-	$(TRAIN)
-	@rm -rf runs/specialties-model
-	@echo "== exporting the model: fedtrain export runs/specialties runs/specialties-model --merge"
-	@$(NO_BARS) $(WHILE) exporting .venv/bin/fedtrain export runs/specialties runs/specialties-model --merge
-	@echo "== asking the exported model: fedtrain predict runs/specialties-model $(QUESTIONS)"
-	@$(WHILE) asking .venv/bin/fedtrain predict runs/specialties-model $(QUESTIONS) \
-		--max-new-tokens 6 > runs/diagnoses/answers.jsonl
-	@head -n 6 runs/diagnoses/answers.jsonl
-	@echo "== was it worth it?"
-	@# The training has finished, so the same command only prints its result again.
-	@$(TRAIN) --quiet
-	@echo "docs:   docs/tutorial/finetune.md shows how to use your own model and data"
-
 .PHONY: private
-private: .venv/private ## Train a private model and compare it with each hospital's own, on this machine
-	@.venv/bin/fedtrain --version > /dev/null 2>&1 || \
-		{ rm -r .venv && make --no-print-directory .venv/private; }
+private: ## Train a private model and compare it with each hospital's own, on this machine
+	@$(PREPARE) .venv/all
 	@echo "== five hospitals share the noise that protects their patients: examples/09-shared-noise"
 	@# These hospitals are made up, so each run may begin with new keys and new ledgers.
 	@rm -rf runs/triage
@@ -81,25 +74,24 @@ private: .venv/private ## Train a private model and compare it with each hospita
 	@$(WHILE) classifying .venv/bin/fedtrain predict runs/triage/out runs/triage/new.csv
 	@echo "docs:   docs/tutorial/sites.md trains the same model at separate sites"
 
-.venv/private: .venv/finetune
-	$(WHILE) installing .venv/bin/python -m pip install --no-compile --disable-pip-version-check \
-		-c constraints.txt -e '.[signing]'
-	@touch $@
-
-.venv/finetune: .venv/ready
-	@echo "== adding torch, Transformers and PEFT to .venv: a few gigabytes"
-	$(WHILE) installing .venv/bin/python -m pip install --no-compile --disable-pip-version-check \
-		-c constraints.txt -e '.[local,hub,recipes]' simple-icd-10-cm
-	@touch $@
-
+INSTALL = $(WHILE) installing $(PYTHON) .ci/venv --into .venv
 .venv/ready: pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "$(PYTHON) is not Python 3.11 or newer; name another: make run PYTHON=python3.12"; exit 1; }
-	@echo "== making .venv: numpy, scikit-learn and the command fedtrain, without torch"
-	$(WHILE) installing $(PYTHON) -m venv .venv
-	@# Python compiles the few modules that a run imports; pip would compile all, for half a minute.
-	$(WHILE) installing .venv/bin/python -m pip install --no-compile --disable-pip-version-check \
-		-c constraints.txt -e '.[local]' scikit-learn
+	@echo "== installing the command fedtrain into .venv"
+	@$(INSTALL) local,hub
+	@touch $@
+
+.venv/digits: .venv/ready
+	@echo "== adding scikit-learn, which has the digits"
+	@$(INSTALL) local scikit-learn
+	@touch $@
+
+.venv/all: .venv/ready
+	@echo "== adding torch, Transformers and PEFT: a download of a few gigabytes"
+	@$(INSTALL) all simple-icd-10-cm
+	@# Python compiles a module at its first import, which each participant would otherwise do at once.
+	@$(WHILE) installing .venv/bin/python -c 'import peft, fedtrain.recipes.sft.recipe'
 	@touch $@
 
 .PHONY: demo
@@ -107,29 +99,38 @@ demo: ## Start a real cluster here, install the chart, and run the first example
 	venv=$$($(PYTHON) .ci/venv operator) && PATH="$$venv/bin:$$PATH" python examples/demo.py
 
 # GitHub and .ci/run set CI.
-PYTEST = pytest -q --dist loadfile $(if $(CI),--strict-skips --durations=20)
+PYTEST = pytest -q --dist loadfile $(if $(CI),--strict-skips --slowest-files=15)
 # `make test IMITATE=macos` hides what macOS lacks.
 IMITATION = $(if $(IMITATE),PYTHONPATH="$(or $(realpath tests/support/local/$(IMITATE)),\
 	$(error IMITATE=$(IMITATE) is unknown; use macos)):$$PYTHONPATH")
 # Each worker has one thread, and runs whole files, whose tests share fixtures.
-TEST = $(RUN) $(IMITATION) OMP_NUM_THREADS=1 $(PYTEST) --no-loadscope-reorder
+TEST_UNFORKED = $(RUN) $(IMITATION) OMP_NUM_THREADS=1 $(PYTEST) --no-loadscope-reorder
+TEST = $(TEST_UNFORKED) --fork
 TEST_GPU = $(RUN) OMP_NUM_THREADS=1 python -m devcluster.simulated_gpu --unless-real --count 2 \
-	$(PYTEST) -n 2
+	$(PYTEST)
 ALONE = not apiserver and not cluster and not release and not gpu
 PYTHON_ONLY = $(ALONE) and not system
+QUICK = not thorough and not processes
 
 # The compiled kernel for sums and codecs; without a C compiler, numpy does its work.
 KERNEL = trainer/fedtrain/kernel/libkernel.so
 $(KERNEL): trainer/fedtrain/kernel/kernel.c trainer/fedtrain/kernel/compiler.py
 	-$(RUN) python -m fedtrain.aggregation.kernel
 
-.PHONY: check
-check: $(KERNEL) ## Format, lint, types, layers, generated files, quick tests
+.PHONY: lint
+lint: ## Check formatting, style, types and import layers
 	$(RUN) ruff format --check .
 	$(RUN) ruff check .
 	$(RUN) mypy
 	$(RUN) lint-imports --no-cache
-	$(TEST) -n auto -m "not thorough and not processes and $(PYTHON_ONLY)"
+
+.PHONY: check
+check: lint $(KERNEL) ## A part of make test: all but the smoke tests
+	$(TEST) -n auto -m "$(QUICK) and $(PYTHON_ONLY)"
+
+.PHONY: test
+test: lint $(KERNEL) ## Lint, quick tests and a few whole trainings; it needs only Python
+	$(TEST) -n auto -m "(smoke or $(QUICK)) and $(PYTHON_ONLY)"
 
 .PHONY: tools
 tools:
@@ -143,67 +144,66 @@ proxies: # nginx and Traefik, for the release tests of sites
 # The aggregator and the hub fork, and processes with torch fork slowly, so their tests have workers
 # without torch.
 FORKING = tests/aggregation tests/files tests/hub
-# `make test` has time only for the quick tests of those folders and of these.
-SLOW = $(addprefix tests/,sites recipes shared_noise sealing strategies checkpoint tracking notebook)
-NOT_QUICK = (thorough or processes) and $(PYTHON_ONLY)
-# Tests that mostly wait have more workers than there are cores.
-.PHONY: test
-test: check ## Most tests that need only Python; it changes nothing on this machine
-	$(TEST) -n 3 -m "$(NOT_QUICK)" $(addprefix --ignore=,$(FORKING) $(SLOW))
-
+SLOW = (thorough or processes) and not smoke and $(PYTHON_ONLY)
 .PHONY: test-slow
-test-slow: $(KERNEL) ## The other tests that need only Python: aggregator, sites, recipes
-	$(TEST) -n 2 -m "$(NOT_QUICK)" $(FORKING)
-	$(TEST) -n 3 -m "$(NOT_QUICK)" $(SLOW)
+test-slow: $(KERNEL) ## A part of .ci/run: the other tests that need only Python
+	$(TEST) -n 2 -m "$(SLOW)" $(FORKING)
+	$(TEST) -n 2 -m "$(SLOW)" $(addprefix --ignore=,$(FORKING))
 
 .PHONY: test-cluster
-test-cluster: tools test-gpu ## The tests that need Debian, root and Go: chart, browser, real cluster
-	$(TEST) -n 3 -m "(system or apiserver) and not cluster and not release and not gpu"
-	$(TEST) -n 3 -m "cluster and not release"
+test-cluster: tools $(KERNEL) ## A part of .ci/run: the tests that need Debian, root and Go
+	$(TEST) -n 2 -m "cluster and not release"
+	$(TEST_GPU) -n 0 -m "gpu and not release"
+	$(TEST) -n 2 -m "(system or apiserver) and not cluster and not release and not gpu"
 
 .PHONY: test-gpu
-test-gpu: $(KERNEL) ## The GPU tests, on this machine's GPUs or else on simulated ones: minutes
-	$(TEST_GPU) -m "gpu and not release"
+test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulated ones: minutes
+	$(TEST_GPU) -n 2 -m gpu
 
 # On two cores each part can take over an hour, without building its tools.
 RELEASE_PARTS = tests cluster lowest newest older newer
 GANG = tests/controller/test_gang_scheduling.py
 TESTED_FILE = .tested
+# Records the test files that have passed, until all parts have.
+PASSED_FOLDER = .pytest_cache/passed
+RESUME = --resume=$(PASSED_FOLDER)
+TEST_RELEASE = $(TEST_UNFORKED) $(RESUME)
 # The checkout's commit, or nothing if a file differs from it.
 CLEAN_COMMIT = $(if $(shell git status --porcelain),,$(shell git rev-parse HEAD))
 .PHONY: test-release $(addprefix test-release-,$(RELEASE_PARTS))
-test-release: ## The remaining tests, and other versions of dependencies: hours
+test-release: ## The remaining tests, and other versions of dependencies: hours; it resumes
 	$(MAKE) $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS)))
 	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
 	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
+	$(if $(PART),,rm -rf $(PASSED_FOLDER))
 test-release-tests: tools proxies $(KERNEL)
-	$(TEST) -n 2 -m "release and not cluster" $(FORKING)
-	$(TEST) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
-	$(TEST_GPU) -m gpu
+	$(TEST_RELEASE) -n 2 -m "release and not cluster" $(FORKING)
+	$(TEST_RELEASE) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
+	$(TEST_GPU) $(RESUME) -n 2 -m gpu
 test-release-cluster: tools
-	$(TEST) -n 2 -m "release and cluster"
+	$(TEST_RELEASE) -n 2 -m "release and cluster"
 # Warnings that old packages cause in each other: torch 2.9 and matplotlib 3.9.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
 # A test that hangs prints its stack and fails after 15 minutes.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-	$(PYTEST) -n 2 $(WARNINGS_$*) -m "$(ALONE)" \
+	$(PYTEST) $(RESUME) -n 2 $(WARNINGS_$*) -m "$(ALONE)" \
 	-o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
 test-release-lowest test-release-newest: test-release-%: tools # with the oldest and the newest dependencies
 	$(TEST_VERSIONS) $(FORKING)
 	$(TEST_VERSIONS) $(addprefix --ignore=,$(FORKING)) \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 test-release-older: tools # tests with an API server, on the oldest supported Kubernetes
-	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \
+	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
 		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
-	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 2 -m "apiserver and release" tests/api \
+	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 2 -m "apiserver and release" tests/api \
 		--ignore=tests/api/test_random_trainings_finish.py
 test-release-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
 	FEDTRAIN_KUBERNETES=1.37 $(PYTHON) -m devcluster binary helm # or the tests of the chart are skipped
-	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
-	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not release"
-	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 2 -m "apiserver and release and not cluster" tests/api tests/chart
+	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 0 $(GANG)
+	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 3 -m "apiserver and not cluster and not release"
+	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 2 -m "apiserver and release and not cluster" tests/api tests/chart
 
 MINUTES ?= 60
 .PHONY: soak

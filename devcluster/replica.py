@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 
@@ -73,17 +72,13 @@ class Replica:
         )
         return sum(map(float, found))
 
-    def stop(self) -> tuple[int, float]:
-        """Send SIGTERM, so that the operator releases its lease.
-
-        Return (exit code, seconds to exit).
+    def stop(self) -> int:
+        """Send SIGTERM, so that the operator releases its lease, and return its exit code.
 
         Raises subprocess.TimeoutExpired if the operator runs for another 20 s.
         """
-        started = time.monotonic()
         self.process.send_signal(signal.SIGTERM)
-        code = self.process.wait(timeout=20)
-        return code, time.monotonic() - started
+        return self.process.wait(timeout=20)
 
     def kill(self) -> None:
         """Kill the operator at once, if the operator still runs."""

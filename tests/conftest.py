@@ -21,7 +21,7 @@ import pytest
 pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
 from devcluster import simulated_gpu  # noqa: E402
-from tests.support import selection, skips  # noqa: E402
+from tests.support import order, resume, selection, skips  # noqa: E402
 from tests.support.kubectl import ROOT, Kubectl, installed  # noqa: E402
 
 if TYPE_CHECKING:
@@ -44,12 +44,22 @@ hypothesis.settings.load_profile("fixed")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--strict-skips", action="store_true", help="fail on an unexpected skip")
+    parser.addoption("--fork", action="store_true", help="on Linux, fork fedtrain's programs")
+    text = "print failures at once, and skip the files that FOLDER records as passed"
+    parser.addoption("--resume", metavar="FOLDER", type=pathlib.Path, help=text)
+    parser.addoption("--slowest-files", metavar="N", type=int, help="list the N slowest files")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--strict-skips"):
         config.pluginmanager.register(skips)
+    if folder := config.getoption("--resume"):
+        config.pluginmanager.register(resume.Resume(config, folder))
+    if count := config.getoption("--slowest-files"):
+        config.pluginmanager.register(order.SlowestFiles(count))
     undo_ignored_signals()
+    if config.getoption("--fork") and pathlib.Path("/proc/self").exists():
+        config.pluginmanager.import_plugin("tests.support.forking.plugin")
 
 
 def undo_ignored_signals() -> None:
@@ -73,9 +83,16 @@ def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem() -> Generator[None, Any, Any]:
-    """Add the mark `system` for its fixtures, and refuse a test that its tier would not find."""
+    """Add the mark `system` for its fixtures, and refuse a test that its tier would not run."""
     made = yield
-    for item in made if isinstance(made, list) else ():
+    cases = made if isinstance(made, list) else []
+    promises = [case for case in cases if case.get_closest_marker("promise")]
+    if promises and all(case.get_closest_marker("release") for case in promises):
+        raise pytest.Collector.CollectError(
+            f"{promises[0].originalname} tests a promise, so `.ci/run` must run one of its cases; "
+            "remove the mark `release` from one"
+        )
+    for item in cases:
         if selection.SYSTEM_FIXTURES.intersection(getattr(item, "fixturenames", ())):
             item.add_marker("system")
         for mark in selection.find_hidden_marks(item.path, [m.name for m in item.iter_markers()]):
@@ -85,23 +102,12 @@ def pytest_pycollect_makeitem() -> Generator[None, Any, Any]:
     return made
 
 
-LONGEST = (
-    "tests/e2e/test_sites.py",
-    "tests/faults/test_crashes.py",
-    "tests/faults/test_faults.py",
-    "tests/participant/test_checkpointing.py",
-    "tests/aggregation/test_hostile_updates.py",
-    "tests/notebook/test_local.py",
-    "tests/tracking/test_mlflow.py",
-)
-"""Test files that take minutes, the longest first. If a pytest worker began a slow file last, all
-other workers would have to wait for it.
-"""
-
-
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    rank = {name: place for place, name in enumerate(LONGEST)}
-    items.sort(key=lambda item: rank.get(item.nodeid.partition("::")[0], len(rank)))
+    order.sort_slowest_first(items)
+
+
+def pytest_collection() -> None:
+    gc.disable()  # it would search the libraries' new objects again and again
 
 
 def pytest_collection_finish() -> None:
@@ -112,6 +118,8 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+    gc.set_threshold(20_000)  # the simulators make many objects, but few cycles
+    gc.enable()
 
 
 def pytest_sessionfinish() -> None:

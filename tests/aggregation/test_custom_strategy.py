@@ -22,6 +22,8 @@ from tests.support.aggregation.federation import Federation
 from tests.support.strategies.custom import FEDADAM
 from tests.support.tiles import set_tile_bytes
 
+pytestmark = pytest.mark.thorough
+
 Make = Callable[..., Any]
 HEADER = "import functools, sys\nimport numpy as np\nimport fedtrain\n"
 

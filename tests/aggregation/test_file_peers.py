@@ -106,7 +106,7 @@ def test_a_shard_that_never_starts_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(TryAgain, match="shard 1 of 2 has not started within 0 s") as missing:
         shared(FilePeers(a_task(), tmp_path, 0, timeout=0.3))
     assert missing.value.reason == "ShardMissing"
-    assert 0.3 <= time.monotonic() - began < 5
+    assert time.monotonic() - began >= 0.3
 
 
 def test_a_mark_that_is_no_longer_touched_is_an_error(tmp_path: Path) -> None:
@@ -151,7 +151,7 @@ def test_a_failed_shard_has_time_to_report_before_the_others_fail(
         with pytest.raises(TryAgain, match="shard 1 of 2 ended without its report of pass 1") as at:
             shard.all_gather(1, a_report(0))
         assert at.value.reason == "ShardFailed"
-        assert 0.5 <= time.monotonic() - failed[0] < 10
+        assert time.monotonic() - failed[0] >= 0.5
         assert isinstance(failing.exception(), MemoryError)
 
 

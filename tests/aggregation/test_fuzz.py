@@ -10,7 +10,7 @@ import pytest
 pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[2]
-SECONDS = 5
+BATCHES = 5
 PLANTED = {
     "tensors may overlap": "from fedtrain.files import layout; "
     "layout._check_coverage = lambda *_: None",
@@ -41,13 +41,13 @@ def fuzzer(
 
 def test_the_fuzzer_finds_no_broken_law(tmp_path: Path) -> None:
     # Only `make soak` draws new cases, so that the tests of a commit never fail by chance.
-    words = ("--seconds", str(SECONDS), "--seed", "1", "--keep", str(tmp_path))
-    ended = fuzzer(*words, timeout=SECONDS + 120)
+    words = ("--batches", str(BATCHES), "--seconds", "600", "--seed", "1", "--keep", str(tmp_path))
+    ended = fuzzer(*words, timeout=600)
     assert ended.returncode == 0, ended.stdout
     assert list(tmp_path.iterdir()) == []
     last = ended.stdout.splitlines()[-1]
     print(last)
-    assert int(last.split()[0]) >= SECONDS, "hardly any cases"
+    assert int(last.split()[0]) >= BATCHES, "hardly any cases"
     assert " accepted" in last, "a fuzzer needs accepted updates, too"
     assert " patches refused" in last
 

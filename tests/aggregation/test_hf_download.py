@@ -74,6 +74,7 @@ def run(root: Path, hub: Mirror, secret: dict[str, str] | None, **base: str) -> 
     return finish(start(root, hub, secret, **base), root)
 
 
+@pytest.mark.release
 def test_stopped_attempts_end_at_sigterm_and_their_unfinished_files_do_not_add_up(hub, tmp_path):
     hub.faults = {"model.safetensors": ["stall", "stall"]}
     secret = {"HF_ENDPOINT": hub.url, "HF_HUB_DOWNLOAD_TIMEOUT": "600"}
@@ -121,6 +122,7 @@ def test_an_own_copy_shows_the_files_that_the_trainings_digest_covers(tmp_path, 
         assert compute_digest(Path(environment[contract.BASE_ENV])) == wanted
 
 
+@pytest.mark.promise
 def test_a_failure_names_cause_and_remedy_but_no_value_of_the_secret(hub, tmp_path):
     hub.silent = "revision"
     secret = {

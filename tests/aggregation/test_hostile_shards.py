@@ -15,7 +15,7 @@ from tests.support.aggregation.hostile.rounds import Attack, published
 from tests.support.aggregation.hostile.values import VALUES
 from tests.support.tiers import some
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 STRATEGIES = ({"name": "FedAdam"}, {"name": "Median"}, {"name": "Bulyan"})
 

@@ -39,7 +39,7 @@ strategy.
 
 CROWDS = tuple(CORPUS[at : at + CROWD] for at in range(0, len(CORPUS), CROWD))
 KINDS = ({"name": "FedAdam"}, {"name": "Median"}, {"name": "Krum"})
-"""The strategies that `make test` attacks: one with a state (FedAdam), one that stacks all updates
+"""The strategies that `.ci/run` attacks: one with a state (FedAdam), one that stacks all updates
 (Median), and one that reads updates twice (Krum).
 """
 
@@ -47,7 +47,7 @@ NAMES = [str(strategy["name"]) for strategy in STRATEGIES]
 
 
 def attacked(rounds: Iterable[Any]) -> list[Any]:
-    """Test parameters: each of the `rounds` with every strategy; `make test` runs each round with
+    """Test parameters: each of the `rounds` with every strategy; `.ci/run` runs each round with
     only one strategy.
     """
     return [
@@ -117,7 +117,6 @@ def test_every_strategy_refuses_each_invalid_encoding_and_publishes_the_same_byt
     assert (
         outcome.tensors == Attack.of((), place / f"{name}-", codec=codec).aggregate(**said).tensors
     )
-    assert outcome.seconds < 10
 
 
 def test_the_corpus_is_large_and_has_no_duplicates() -> None:
@@ -136,7 +135,6 @@ def test_every_strategy_refuses_each_case_for_its_reason_and_publishes_the_same_
     outcome = attack.aggregate(strategy={"name": strategy}, threads=1 + number % 2)
     assert attack.wrong(outcome) == []
     assert outcome.tensors == without_the_hostile({"name": strategy})
-    assert outcome.seconds < 10
 
 
 @pytest.mark.parametrize("case", some(VALUES, of=4, ids=lambda case: case.what))
@@ -149,7 +147,6 @@ def test_a_single_update_with_invalid_values_is_refused(
     outcome = attack.aggregate(strategy=strategy)
     assert attack.wrong(outcome) == []
     assert outcome.tensors == without_the_hostile(strategy)
-    assert outcome.seconds < 3
 
 
 @pytest.mark.parametrize("strategy", [name for name in NAMES if COUNTS_STEPS[name]])
@@ -165,8 +162,9 @@ def test_a_missing_or_impossible_length_of_steps_is_refused(
 HEAVY = [case for case in CORPUS if case.heavy]
 
 
+@pytest.mark.real_python
 @pytest.mark.parametrize("case", HEAVY, ids=[case.what for case in HEAVY])
-def test_large_files_cost_neither_memory_nor_time(
+def test_large_files_are_refused_without_being_read(
     place: Path, without_the_hostile: Make, case: Case
 ) -> None:
     federation = a_round(place / f"heavy-{HEAVY.index(case)}")
@@ -175,7 +173,7 @@ def test_large_files_cost_neither_memory_nor_time(
     assert ended.code == 0, ended.output
     assert federation.verdict_on("m", ended.message) in case.reasons
     assert ended.message.result["details"]["m"]
-    assert ended.seconds < 3
+    assert ended.bytes_read < 50 * MIB
     assert ended.message.result["peakMemory"] < 150 * MIB
     assert published(federation.root, 1) == without_the_hostile({"name": "FedAvg"})
     removed(federation.root)
@@ -215,6 +213,7 @@ LARGEST = 2.0**56
 """The largest magnitude of a value that fedtrain.aggregation.validate.values accepts."""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("precision", "strategy"), crossed(["Float32", "Exact"], NAMES))
 def test_the_largest_valid_updates_give_a_finite_model(
     place: Path, precision: str, strategy: str

@@ -18,6 +18,8 @@ from fedtrain.kernel import quantize
 from fedtrain.kernel.library import Kernel, build
 from tests.support.aggregation.awkward_values import awkward_values
 
+pytestmark = pytest.mark.thorough
+
 needs_a_compiler = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 SPECIAL = (0.0, -0.0, 1e-45, -1e-45, 1.1e-38, 1e30, -1e30, 3.4e38, 1.0)
 STRANGE = (*SPECIAL, 0.3, -7.5, math.inf, -math.inf, math.nan)

@@ -20,7 +20,7 @@ from tests.support.aggregation.hostile.processes import aggregated, running
 from tests.support.aggregation.hostile.rounds import copied, published_by
 from tests.support.tiers import crossed, for_release
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 Document = Mapping[str, Any]
 SETTINGS: Mapping[str, Document] = {
@@ -102,7 +102,6 @@ def test_a_run_after_a_kill_at_a_middle_tensor_publishes_the_same_bytes(
     assert one.killed_and_run_again("killed", (middle,)) == one.bytes
 
 
-@for_release
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_a_run_after_a_kill_at_any_tensor_publishes_the_same_bytes(
     prepared: Callable[[str], Round], setting: str

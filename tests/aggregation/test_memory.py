@@ -214,6 +214,7 @@ def test_large_updates_are_aggregated_in_constant_memory(
     assert ended.anonymous <= HOPED
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("strategy", some(STRATEGIES, of=5, ids=lambda document: document["name"]))
 def test_many_updates_are_aggregated_within_the_promise(
     many_small: Any, a_limit: Make, strategy: dict[str, Any]

@@ -160,6 +160,7 @@ def deep(folder: Path, levels: int) -> None:
     os.close(fd)
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_a_folder_of_any_depth_is_removed_with_few_descriptors(
     root: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

@@ -302,6 +302,7 @@ def test_after_a_killed_shard_the_next_attempt_gives_the_same_model(
         assert again.result[key] == alone.result[key]
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize("point", some([POINTS[3], POINTS[7], POINTS[8]], of=3))
 def test_the_same_attempt_run_again_after_a_kill_gives_the_same_model(
@@ -341,6 +342,7 @@ this shard's earlier run.
 """
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize("when", ["before", pytest.param("after", marks=for_release)])
 def test_a_shard_succeeds_if_its_earlier_part_is_published_meanwhile(

@@ -95,6 +95,7 @@ def test_an_offer_names_the_ranks_only_if_an_older_agent_would_count_others(limi
     assert Offer.from_workload(workload).to_document()["trainer"].get("processesPerNode") == sent
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("is_named", [False, True])
 @pytest.mark.parametrize(("limits", "consented", "run"), [(WITH_EFA, 4, 1), (WITH_SRIOV, 2, 2)])
 def test_an_older_consent_still_covers_an_older_coordinators_offer(

@@ -43,6 +43,7 @@ def root_of(definition: dict[str, Any]) -> dict[str, Any]:
     return version["schema"]["openAPIV3Schema"]
 
 
+@pytest.mark.thorough
 def test_the_chart_holds_the_same_definitions_behind_its_switches() -> None:
     text = (ROOT / "charts" / "fedtrain" / "templates" / "crds.yaml").read_text()
     lines = [line for line in text.splitlines() if "{{-" in line]

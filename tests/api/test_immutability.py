@@ -295,6 +295,7 @@ OTHER_BUDGETS = (
 )
 
 
+@pytest.mark.promise
 def test_a_budget_and_its_rounds_are_fixed_after_the_start(a_training, started) -> None:
     old = started(a_training(**PRIVATE))
     for spec, line in OTHER_BUDGETS:
@@ -303,6 +304,7 @@ def test_a_budget_and_its_rounds_are_fixed_after_the_start(a_training, started) 
     assert validate.check_training(old, a_training(**PRIVATE, retries=5)) == []
 
 
+@pytest.mark.promise
 @pytest.mark.apiserver
 def test_the_api_server_keeps_the_budget_and_its_rounds_too(a_training, kubectl) -> None:
     assert kubectl("create", "-f", "-", document=a_training(name="private", **PRIVATE))[0] == 0

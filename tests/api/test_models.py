@@ -183,6 +183,7 @@ def specs(draw: st.DrawFn) -> dict[str, Any]:
     return spec
 
 
+@pytest.mark.thorough
 @given(specs())
 def test_a_valid_spec_has_no_problems_and_survives_the_round_trip(a_training, spec) -> None:
     assert validate.check_training(None, a_training(**spec)) == []

@@ -7,6 +7,8 @@ from fedoperator.api.validation import validate
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.recipes import BUDGET, BY_PATIENT, with_recipe
 
+pytestmark = pytest.mark.promise
+
 OWN = {"recipe": {"columns": {"patient": "Fallnummer"}}}
 EACH = pytest.mark.parametrize(
     ("fields", "argument"),

@@ -161,6 +161,7 @@ def test_any_text_survives_the_arguments(texts) -> None:
         assert option.read([word.partition("=")[2] for word in words]) == value
 
 
+@pytest.mark.promise
 def test_the_order_of_a_map_does_not_change_what_a_consent_covers() -> None:
     write = RECIPE_OPTIONS["labelMap"].write
     assert write({"b": "x", "a": "y"}) == write({"a": "y", "b": "x"})

@@ -179,6 +179,7 @@ REFUSED = {
 """For each way out: the field to change, its value, and the field that the refusal names."""
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("way", REFUSED)
 def test_the_agent_cannot_start_a_job_with(hospital, job, way):
     path, value, blamed = REFUSED[way]
@@ -195,6 +196,7 @@ def test_the_agent_can_start_the_jobs_that_it_makes(hospital, role):
     assert try_job(hospital.agent, hospital.make_job(offer)) == ""
 
 
+@pytest.mark.promise
 def test_the_agent_can_mount_a_copy_of_the_default_ledger_and_of_a_named_one(hospital):
     other = hospital.make_job(an_offer({"training": "other"}, image=OTHER), "other.hospital-a")
     for job, name, old in (
@@ -213,6 +215,7 @@ def test_the_agent_can_mount_a_copy_of_the_default_ledger_and_of_a_named_one(hos
         assert try_job(hospital.agent, job) == ""
 
 
+@pytest.mark.promise
 def test_the_network_check_gets_nothing_that_needs_a_consent(hospital):
     job = hospital.make_probe()
     assert try_job(hospital.agent, job) == ""
@@ -294,6 +297,7 @@ def is_listed(hospital: Hospital) -> bool:
     return allowlist.is_listed(hospital.read_allowlist(), document["metadata"], spec)
 
 
+@pytest.mark.promise
 def test_an_entry_is_void_once_its_consent_no_longer_owns_the_allowlist(hospital, job):
     assert is_listed(hospital)
     path = hospital.owner.resource_path("federatedallowlists", "fedtrain-allowed")
@@ -304,6 +308,7 @@ def test_an_entry_is_void_once_its_consent_no_longer_owns_the_allowlist(hospital
     assert not is_listed(hospital)
 
 
+@pytest.mark.promise
 def test_an_owner_can_write_the_allowlist_without_uids(hospital, job):
     def write(**entry: Any) -> None:
         path = hospital.owner.resource_path("federatedallowlists", "fedtrain-allowed")

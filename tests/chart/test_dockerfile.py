@@ -116,7 +116,7 @@ def test_the_context_holds_only_what_is_copied():
 
 
 def test_the_images_with_torch_have_a_compiler_and_find_a_mounted_driver():
-    """tests/e2e/test_trainer_image.py builds the image, which takes too long for `make test`."""
+    """tests/e2e/test_trainer_image.py builds the image, which takes too long for `.ci/run`."""
     lines = "\n".join(line for line in stage("torch").splitlines() if not line.startswith("#"))
     assert {"gcc", "libc6-dev", "libibverbs1", "ibverbs-providers"} <= set(lines.split())
     assert re.search(r"LD_LIBRARY_PATH=\S*/usr/local/nvidia/lib64", lines)

@@ -38,6 +38,7 @@ def test_a_command_of_helm_renders_the_operator(command: str, helm, bare_helm) -
     assert "imagePullPolicy: Never" not in text, "the command does not name its images"
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 def test_a_site_gets_a_new_key_after_its_secret_was_deleted(
     helm: Callable[..., str], kubectl

@@ -32,6 +32,7 @@ def hospital(kubectl, helm, tmp_path):
     made.run_helm("uninstall")
 
 
+@pytest.mark.promise
 def test_the_agent_needs_the_charts_value_and_the_consent_of_the_job(hospital):
     jobs = {
         field: hospital.make_job(

@@ -26,6 +26,7 @@ def test_the_chart_of_a_checkout_pulls_no_image_by_its_default_name(bare_helm, o
     assert len(policies) == len(re.findall(r'^ +image: "', text, re.M))
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 def test_a_release_with_the_former_default_keeps_it_and_is_warned(bare_helm, kubectl, tmp_path):
     unpack_release("8316e6ec", tmp_path / "old", "charts")

@@ -1,7 +1,6 @@
 """Installs the chart: its CRDs on an API server of their own, the operator on a real cluster."""
 
 import pathlib
-import time
 import uuid
 from collections.abc import Callable, Iterator
 
@@ -82,6 +81,7 @@ def test_an_api_server_accepts_everything_that_can_be_switched_on(bare, tmp_path
     bare.kubectl("apply", *words, document=everything)
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 def test_the_plain_manifest_is_accepted_as_it_is(bare):
     install = str(ROOT / "manifests" / "install.yaml")
@@ -153,9 +153,11 @@ def test_an_installed_operator_is_ready_prepares_a_training_and_is_refused_nothi
     refused = [line for line in metrics.splitlines() if 'code="403"' in line]
     assert not refused, "a verb is missing from the role"
 
-    began = time.monotonic()
+    # An operator that ignored SIGTERM would outlast this wait.
+    pods = ("pods", "--selector=app.kubernetes.io/instance=fedtrain")
+    assert real.kubectl("get", *pods, "--output=name")
+    real.kubectl("delete", *pods, "--grace-period=600", "--timeout=50s")
     real.helm("uninstall", "fedtrain", "--wait")
-    assert time.monotonic() - began < 25, "it waits for SIGKILL"
     assert real.kubectl("get", "fedt", "--output=name") == (
         "federatedtraining.fedtrain.dev/digits\n"
     )

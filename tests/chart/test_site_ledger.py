@@ -2,10 +2,14 @@
 
 import json
 
+import pytest
+
 from fedoperator.client.volumes import saved_settings
 from fedoperator.sites.agent.runner import workloads
 from tests.support.chart.documents import only
 from tests.support.chart.site_values import VALUES
+
+pytestmark = pytest.mark.promise
 
 
 def test_helm_keeps_the_claim_with_the_ledger(rendered):

@@ -68,6 +68,7 @@ def test_an_upgrade_keeps_the_key_and_changes_or_removes_the_ca(helm, tmp_path, 
             hospital.run_helm("uninstall", "--wait")
 
 
+@pytest.mark.promise
 def test_an_upgrade_carries_the_consents_over(helm, tmp_path):
     with apiserver.api_server() as kubeconfig:
         hospital = install_released(helm, kubeconfig, tmp_path)

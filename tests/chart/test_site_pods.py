@@ -100,6 +100,7 @@ def test_pods_get_the_defaults_of_the_sites_chart(hospital):
     assert jobs[1]["spec"]["template"]["spec"]["volumes"][-1]["emptyDir"]["sizeLimit"] == "4096Mi"
 
 
+@pytest.mark.promise
 def test_only_the_jobs_of_the_owners_consent_get_its_additions(hospital):
     chart = hospital.read_chart()
     job = hospital.make_job(an_offer({"training": "added"}), "added.hospital-a", chart)
@@ -121,6 +122,7 @@ def test_only_the_jobs_of_the_owners_consent_get_its_additions(hospital):
             assert why in try_job(hospital.agent, changed)
 
 
+@pytest.mark.promise
 def test_a_consent_cannot_add_what_the_chart_does_not_list(hospital):
     chart = hospital.read_chart()
     wide = {"labels": ["egress"], "annotations": ["fuse"], "service_accounts": ["admin"]}

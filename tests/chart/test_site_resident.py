@@ -19,6 +19,7 @@ HOME = "fedtrain-system"
 ON = {**VALUES, "site.resident": "10m"}
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("values", [VALUES, ON, ON | {"site.dns": False}])
 def test_only_the_sites_resident_pods_reach_the_hub_and_only_with_the_value(rendered, values):
     documents, is_on = rendered(values), "site.resident" in values

@@ -54,6 +54,7 @@ def test_the_gateway_is_placed_like_the_operator_unless_it_has_its_own_values(re
     assert place(**own) == own
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 @pytest.mark.parametrize("watch", ["watch.clusterWide=true", "watch.namespace={}"])
 def test_a_user_of_one_namespace_finds_an_operator_in_another(helm, kubectl, watch):

@@ -206,6 +206,7 @@ def run_script(federation, number, processes=0, **env):
     return first, None if "STOP" in env else exchange.receipt(task).digest
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_a_sharded_checkpoint_has_no_frozen_weight_and_resumes_without_shards(federation, forked):
     attempts = Attempts(federation, build_as_in_script())

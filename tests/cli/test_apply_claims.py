@@ -186,6 +186,7 @@ def test_a_training_that_waits_for_its_claims_is_suspended_meanwhile(lab: Lab, m
     assert "claim north uploaded" in lab.apply(*FLAGS)
 
 
+@pytest.mark.promise
 def test_the_same_data_gets_no_second_ledger(lab: Lab) -> None:
     lab.spec["privacy"] = {"budget": {"epsilon": 3, "delta": 1e-5}}
     lab.apply(*FLAGS)

@@ -289,6 +289,7 @@ def test_a_missing_permission_gives_a_clear_error(
     assert "no permission to list nodes; skipping this check" in capsys.readouterr().out
 
 
+@pytest.mark.release
 def test_kubectl_runs_it_as_a_plugin_and_completes_its_words(place: Place) -> None:
     paths = os.pathsep.join(str(ROOT / name) for name in ("operator", "trainer"))
     beside = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])

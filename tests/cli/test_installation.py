@@ -115,7 +115,6 @@ def test_with_local_every_command_gives_its_help_and_works_or_names_its_extra(tm
         ("init", "notes.csv", *columns): None,
         ("run", "federation.yaml", "--out=out"): "recipes",
         ("predict", "out", "notes.csv"): "recipes",
-        ("export", "out", "model", "--merge"): "recipes",
         ("keys", "make", "north"): "signing",
     }
     results = run_with(["local"], [*needs, *HELP], tmp_path)

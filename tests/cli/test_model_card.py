@@ -37,6 +37,7 @@ def test_a_card_has_only_the_metrics_of_its_own_round(evaluated, shown):
     assert rows["Differential privacy"] == "none"
 
 
+@pytest.mark.promise
 def test_a_card_states_the_budget_or_whose_epsilon_it_knows():
     privacy = {"budget": {"epsilon": 8, "delta": 1e-5}}
     spec = {"privacy": privacy, "participants": [{"name": "a", "scratch": {"claimName": "a"}}]}

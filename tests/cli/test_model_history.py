@@ -104,6 +104,7 @@ def test_an_unknown_start_is_not_covered(train, tmp_path):
         assert earlier == []
 
 
+@pytest.mark.promise
 def test_the_noise_of_a_released_version_is_never_promised(train, tmp_path):
     old = as_released(train("old", epsilon=8))
     stored = model_card.Origin(name="old", privacy="at most epsilon 8 for each patient")
@@ -155,6 +156,7 @@ def test_a_statement_from_a_file_stays_text_or_is_dropped(train, tmp_path, chang
     assert not {"<", "["} & set(outside_code)
 
 
+@pytest.mark.promise
 def test_a_released_result_of_unknown_privacy_still_warns_of_its_noise(train, tmp_path):
     old = as_released(train("old", epsilon=8))
     result = exported(old, tmp_path / "result")
@@ -167,6 +169,7 @@ def test_a_released_result_of_unknown_privacy_still_warns_of_its_noise(train, tm
     assert "predictable" in earlier
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("make", [as_released, lambda folder: folder], ids=["old", "new"])
 def test_noise_that_is_known_to_be_predictable_is_not_hedged(train, tmp_path, make):
     known = "not guaranteed: 1 of 1 updates had predictable noise"
@@ -175,6 +178,7 @@ def test_noise_that_is_known_to_be_predictable_is_not_hedged(train, tmp_path, ma
     assert read_card(out)[0]["Differential privacy"] == known
 
 
+@pytest.mark.promise
 def test_the_condition_of_shared_noise_is_on_the_card_and_in_a_later_models_history(
     train, tmp_path
 ):
@@ -217,6 +221,7 @@ def test_a_sites_card_has_both_totals_and_the_colluders_of_its_own_roster(train,
         assert f"keys leak: epsilon {unsealed}" in text
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("epsilon", [None, 2])
 def test_the_card_and_the_operator_learn_of_any_training_without_noise(train, tmp_path, epsilon):
     second = train("second", train("first", epsilon=epsilon), epsilon=3)

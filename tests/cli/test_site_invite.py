@@ -181,6 +181,7 @@ def test_nobody_waits_for_an_expired_invitation(tmp_path):
         invited_sites.describe_wait(manifest.load(str(file)), file)
 
 
+@pytest.mark.promise
 def test_a_budget_asks_who_is_one_person(tmp_path, capsys):
     file = a_project(tmp_path, None)
     assert main.main(["site", "invite", *SITES, URL, "--epsilon=3", f"--to={file}"]) == 1

@@ -147,6 +147,7 @@ def test_a_pipe_in_place_of_a_file_is_refused_without_waiting(run: Path, part: s
     assert "not a regular file" in ended.stderr
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("before", "after"),
     [

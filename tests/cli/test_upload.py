@@ -61,6 +61,7 @@ def test_a_snapshot_arrives_without_links_and_has_the_digest_of_a_base_model(tmp
     assert send(folder, claim) == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("after", [1, receiver.WINDOW, LARGE])
 def test_a_killed_upload_shows_no_file_and_continues_where_it_was(large, tmp_path, after) -> None:
     claim = tmp_path / "claim"
@@ -94,6 +95,7 @@ def measure_peaks(folder: Path, size: int) -> list[int]:
         tracemalloc.stop()
 
 
+@pytest.mark.thorough
 def test_ten_times_the_bytes_need_no_more_memory_at_either_end(tmp_path: Path) -> None:
     size = receiver.WINDOW
     few, many = (measure_peaks(tmp_path / str(times), times * size) for times in (1, 10))
@@ -101,6 +103,7 @@ def test_ten_times_the_bytes_need_no_more_memory_at_either_end(tmp_path: Path) -
         assert after < before + size / 4
 
 
+@pytest.mark.thorough
 def test_bytes_that_were_damaged_meanwhile_are_never_published(large, tmp_path) -> None:
     claim = tmp_path / "claim"
     interrupt(large, claim, receiver.WINDOW)
@@ -112,6 +115,7 @@ def test_bytes_that_were_damaged_meanwhile_are_never_published(large, tmp_path) 
     assert read_files(claim) == read_files(large)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("content", [b"LAST", b"longer", b""])
 def test_a_file_that_changes_during_the_upload_is_refused(large, tmp_path, content) -> None:
     with pytest.raises(UsageError, match="change"):
@@ -147,6 +151,7 @@ def test_what_cannot_be_uploaded_is_named(tmp_path, spoil: Callable, message: st
         upload.scan_folder(tmp_path, ignore)
 
 
+@pytest.mark.promise
 def test_a_claim_with_a_ledger_is_never_written(tmp_path: Path) -> None:
     ledger.set_limit(tmp_path / "claim", 3, 1e-5)
     with pytest.raises(UsageError, match="privacy ledger"):

@@ -104,6 +104,7 @@ class Wire:
             sink.shutdown(socket.SHUT_WR)
 
 
+@pytest.mark.release
 def test_a_lost_connection_is_reported_once_and_missed_changes_are_printed(
     kubectl: Any, training: dict[str, Any], tmp_path: Path
 ) -> None:

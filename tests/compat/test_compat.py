@@ -71,6 +71,7 @@ def test_each_way_to_use_a_private_name_is_found(line):
     assert len(find_foreign_names({"a.py": line, "b.py": "self._own = other._own"})) == 1
 
 
+@pytest.mark.thorough
 def test_only_compat_spells_private_names_of_other_libraries():
     package = ROOT / "trainer" / "fedtrain"
     files = set(package.rglob("*.py")) - {package / "compat.py"}

@@ -73,6 +73,7 @@ def test_what_is_not_a_record_is_refused(text):
         ProgressRecord.from_json(text)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("role", list(Role))
 def test_with_a_budget_the_gate_passes_nothing_of_a_record(role):
     task = replace(TASK, role=role, budget=BUDGET)
@@ -80,6 +81,7 @@ def test_with_a_budget_the_gate_passes_nothing_of_a_record(role):
     assert passed == {"uid": "u", "task": f"{role}/3/north/1", "stage": "Running"}
 
 
+@pytest.mark.promise
 def test_the_loss_leaves_only_with_an_update_that_the_coordinator_can_read():
     without = replace(FULL, loss=None)
     assert restrict_progress(FULL, TASK) == FULL

@@ -34,6 +34,7 @@ def test_a_limit_holds_back_every_script_but_the_one_that_makes_the_initial_mode
     assert {r for r in Role if is_held_back(replace(TASK, role=r))} == scripts - {Role.INIT}
 
 
+@pytest.mark.promise
 def test_a_budget_lets_training_and_what_is_only_acknowledged_pass_a_limit(limited):
     readers = [role for role in Role if role.traits.reads_people]
     passed = [r for r in readers if not is_held_back(replace(TASK, role=r, budget=BUDGET))]

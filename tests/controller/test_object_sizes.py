@@ -15,7 +15,7 @@ from fedtrain.contract import Role
 from tests.support.controller.harness import NAME, ControllerHarness
 from tests.support.rounds.simulator import SimulatedCluster, a_spec
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.release]
 
 KIB = 2**10
 METRICS = dict.fromkeys(("accuracy", "f1", "loss", "precision", "recall"), 0.123456789012)

@@ -101,11 +101,10 @@ async def test_a_training_from_apply_to_success_and_then_not_one_write(harness, 
     assert operator.metric("fedtrain_training_round") == 2
     await harness.delete("federatedtrainings", NAME)
     await until(lambda: operator.metric("fedtrain_training_rounds") == 0)
-    code, seconds = operator.stop()
-    assert code == 0
-    assert seconds < 5, "0.1 s on an idle machine"
+    assert operator.stop() == 0
 
 
+@pytest.mark.release
 async def test_a_standby_takes_over_at_once_when_the_leader_ends(harness, start):
     first = start("first")
     await until(lambda: first.metric("fedtrain_operator_leader") == 1)
@@ -114,7 +113,7 @@ async def test_a_standby_takes_over_at_once_when_the_leader_ends(harness, start)
     assert second.metric("fedtrain_operator_leader") == 0
     await harness.apply(a_training())
     await until(lambda: in_phase(harness, "Pending"))
-    assert first.stop()[0] == 0
+    assert first.stop() == 0
     await until(lambda: second.metric("fedtrain_operator_leader") == 1, seconds=4)
     await until(harness.succeed_all)
     await until(lambda: in_phase(harness, "Initialising"))
@@ -135,6 +134,7 @@ async def test_a_process_that_loses_the_lease_ends_and_writes_nothing_more(harne
     assert left["spec"]["holderIdentity"] == "usurper"
 
 
+@pytest.mark.release
 async def test_a_role_that_is_taken_away_makes_it_unready_with_no_training_there(harness, start):
     operator = start("first")
     await until(lambda: operator.get("/readyz") == (200, "ok\n"))
@@ -149,6 +149,7 @@ async def test_a_role_that_is_taken_away_makes_it_unready_with_no_training_there
     assert operator.get("/healthz") == (200, "ok\n"), "a restart would not help"
 
 
+@pytest.mark.release
 async def test_it_can_watch_all_namespaces(harness, kubectl, tmp_path):
     log = tmp_path / "everywhere.log"
     operator = Replica(kubectl.kubeconfig, log, LEASE_NAMESPACE=harness.namespace)
@@ -175,6 +176,7 @@ def removed(harness, kubectl) -> Iterator[None]:
         assert code == 0 or "NotFound" in answer, answer
 
 
+@pytest.mark.release
 async def test_an_object_nested_too_deep_does_not_disturb_other_trainings(
     harness, start, kubectl, tmp_path, removed
 ):

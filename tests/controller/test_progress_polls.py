@@ -102,6 +102,7 @@ async def test_a_bad_answer_costs_nothing(harness, pod, monkeypatch, fault):
     assert await poll_after(harness, 40) == (None, 0)
 
 
+@pytest.mark.promise
 async def test_with_a_budget_there_is_no_port_no_policy_and_no_poll(harness, pod):
     budget = {"budget": {"epsilon": 3, "delta": 1e-5}}
     training = a_training(["north"], privacy=budget)

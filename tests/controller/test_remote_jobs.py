@@ -185,6 +185,7 @@ async def test_a_suspended_training_withdraws_its_work_from_the_sites(harness):
     assert await participant_state(harness, "north") == ("Suspended", "")
 
 
+@pytest.mark.release
 async def test_kubernetes_makes_no_pod_for_a_remote_job(tmp_path):
     """If an API server does not know `managedBy` and drops the field, the remote Job's pod must
     never start. The pod of the Job without `managedBy` also shows that the Job controller has seen

@@ -201,6 +201,7 @@ async def cluster(control_plane):
     await session.close()
 
 
+@pytest.mark.release
 async def test_participants_that_fit_on_one_node_share_its_disk(cluster):
     await cluster.add_node("a")
     await cluster.add_node("b")
@@ -211,6 +212,7 @@ async def test_participants_that_fit_on_one_node_share_its_disk(cluster):
     assert len(nodes_of(await cluster.scheduled("train", 2))) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("selector", [{"nodeSelector": {"pool": "gpu"}}, {}], ids=["named", "any"])
 async def test_a_local_volume_is_made_on_the_tainted_node_of_the_trainers(cluster, selector):
     await cluster.add_node("cpu", cpu=64)
@@ -286,6 +288,7 @@ async def test_a_node_is_required_only_while_the_disk_is_in_use_there(cluster):
     assert nodes_of(await cluster.scheduled("train", 2, attempt=3)) == {"large"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("south", "reason", "field"),
     [
@@ -334,6 +337,7 @@ async def test_a_cluster_without_a_default_class_is_named(cluster):
     assert "exchange.storageClassName" in await cluster.says("ClaimUnbound", "no default")
 
 
+@pytest.mark.release
 async def test_a_claim_that_only_waits_for_a_node_is_not_blamed(cluster):
     await cluster.add_node("a", cpu=0.01)
     await cluster.apply(on_disks())

@@ -10,7 +10,7 @@ import pytest
 
 from devcluster import apiserver, binaries
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.release]
 
 CRD: dict[str, typing.Any] = {
     "apiVersion": "apiextensions.k8s.io/v1",

@@ -4,7 +4,11 @@ cgroups.
 
 import threading
 
+import pytest
+
 from devcluster import cgroups
+
+pytestmark = pytest.mark.release
 
 
 def test_cgroups_that_vanish_do_not_stop_the_removal(tmp_path, monkeypatch):

@@ -10,7 +10,7 @@ import pytest
 
 from devcluster import binaries, cluster, images, settings
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 Kubectl = collections.abc.Callable[..., str]
 
@@ -120,7 +120,6 @@ def a_restricted_pod(image: str) -> dict[str, typing.Any]:
     }
 
 
-@pytest.mark.release
 def test_a_restricted_pod_writes_on_a_new_volume_and_finds_its_peers(kubectl: Kubectl) -> None:
     image = images.load(images.base())
     for document in (a_claim(), a_headless_service(), a_restricted_pod(image)):

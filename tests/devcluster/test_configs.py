@@ -10,7 +10,11 @@ import pathlib
 import tomllib
 import typing
 
+import pytest
+
 from devcluster import configs, images, provisioner, settings
+
+pytestmark = pytest.mark.release
 
 STATE = pathlib.Path("/state")
 CURRENT = dataclasses.replace(settings.settings(), state=STATE)

@@ -4,6 +4,8 @@ import pytest
 
 from devcluster import network, report, shell
 
+pytestmark = pytest.mark.release
+
 LINK = "/"  # a name that exists on every system
 
 

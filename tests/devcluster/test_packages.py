@@ -6,6 +6,8 @@ import pytest
 
 from devcluster import packages, shell
 
+pytestmark = pytest.mark.release
+
 
 def test_services_that_were_there_before_keep_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -9,7 +9,7 @@ import pytest
 from devcluster import ports
 from fedoperator.runtime import local_commands
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.release]
 
 
 @pytest.fixture(

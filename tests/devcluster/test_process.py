@@ -9,7 +9,7 @@ import pytest
 
 from devcluster import process
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.release]
 
 SLEEP = (sys.executable, "-c", "import time; time.sleep(60)")
 DEAF = (

@@ -6,6 +6,8 @@ import pytest
 
 from devcluster import images, report, shell
 
+pytestmark = pytest.mark.release
+
 
 def test_nothing_is_pushed_while_the_cluster_is_down(monkeypatch):
     for name in ("KUBECONFIG", "FEDTRAIN_REGISTRY"):

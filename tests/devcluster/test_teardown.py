@@ -7,7 +7,7 @@ import pytest
 
 from devcluster import teardown
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.release]
 
 
 def test_a_removed_folder_is_away_at_once_and_deleted_soon(tmp_path: pathlib.Path) -> None:

@@ -4,6 +4,8 @@ import pytest
 
 from devcluster import report, version
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.parametrize("later", ["v1.34.3", "v1.34.0", "v1.37.2", "v1.100.0"])
 def test_the_same_or_a_newer_minor_version_is_recorded(tmp_path, later):

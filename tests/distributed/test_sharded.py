@@ -130,6 +130,7 @@ for rnd in rounds(model):
 """
 
 
+@pytest.mark.release
 def test_one_round_of_fsdp_with_four_of_ddp_with_two_and_a_plain_one_agree(forked: Any) -> None:
     exchange = forked
     exchange.publish_initial(TRAINS, arguments=["plain"])
@@ -242,6 +243,7 @@ def test_a_shard_is_read_and_filled_after_it_moved_to_other_memory(move, dimensi
         assert model(x).tolist() == [[3, 3]]
 
 
+@pytest.mark.release
 @pytest.mark.gpu
 @pytest.mark.parametrize("wrap", ["plain", "ddp", "fsdp"])
 def test_a_module_on_a_gpu_publishes_and_loads_what_one_on_the_cpu_does(

@@ -76,6 +76,7 @@ def test_logs_are_those_of_the_newest_round_and_of_whom_is_asked_for(status: dic
     assert none.stderr.startswith("there are no logs of round 9; rounds with logs: ")
 
 
+@pytest.mark.release
 def test_logs_find_a_round_of_a_resident_pod_and_a_failure_after_the_end(installed: str) -> None:
     trouble = (
         'print("working on", rnd.number); '

@@ -312,6 +312,7 @@ def listed(*words: str) -> bool:
     return any(set(words) <= set(line.split()) for line in lines)
 
 
+@pytest.mark.promise
 def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims, tmp_path):
     name = "story.hospital-a"
     given = ("-n", SITE, "--data=ct-scans", "--identity=hospital-a-story")
@@ -365,6 +366,7 @@ FINDS_A_NEW_COPY = """if ledger := os.environ.get("FEDTRAIN_LEDGER"):
 """Fails if the folder for the ledger is gone, or still has the last task's files."""
 
 
+@for_release  # sites/agent/test_kubernetes_resident.py tests the withdrawal without containers
 def test_a_hospitals_pods_stay_between_tasks_until_it_withdraws(hospital, claims):
     name, training = "warm.hospital-a", a_sealed_training(hospital, "warm")
     training["spec"] |= {"rounds": 1000, "pods": "Resident", "strategy": {"normBound": 100.0}}

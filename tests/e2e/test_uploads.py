@@ -23,7 +23,7 @@ from tests.support.e2e import (
     wait_until,
 )
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 SCRIPT = """
 import numpy as np

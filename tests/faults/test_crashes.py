@@ -11,7 +11,7 @@ from tests.faults.runner import FaultRunner
 from tests.faults.scenarios import SCENARIOS
 from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.apiserver, pytest.mark.asyncio(loop_scope="module"), pytest.mark.release]
 
 SAMPLED = ("retry",)
 

@@ -75,6 +75,7 @@ async def test_a_successor_with_another_identity_waits_for_the_lease(faults):
     assert ["operator-0" in acquired[0], "operator-1" in acquired[1]] == [True, True]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("lists", [3, *(pytest.param(n, marks=for_release) for n in (1, 2))])
 async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(faults, lists):
     """The first lists of the new training's Jobs still show the earlier training's Jobs."""
@@ -92,6 +93,7 @@ async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
     assert any("answers old" in fault for fault in outcome.hit)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "name", ["plain", *(pytest.param(name, marks=for_release) for name in ("suspend", "resident"))]
 )

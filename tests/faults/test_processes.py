@@ -6,6 +6,8 @@ import pytest
 
 from tests.faults.processes import Processes
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.thorough
 @pytest.mark.linux

@@ -30,6 +30,7 @@ def spec_of(participants: int, **changes: Any) -> TrainingSpec:
     return TrainingSpec.model_validate(a_spec(participants, **changes))
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @settings(max_examples=20, deadline=None)
 @given(

@@ -12,6 +12,7 @@ from generate import __main__ as generate
 WITHOUT_HELM = [kind for kind in generate.KINDS if kind != "install"]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", WITHOUT_HELM)
 def test_the_committed_files_are_the_generated_ones(
     capsys: pytest.CaptureFixture[str], kind: str
@@ -38,6 +39,7 @@ def test_an_unknown_kind_is_refused_with_the_known_ones(
     assert "pages is not a kind; use one of crds, values," in capsys.readouterr().err
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_without_go_all_other_files_are_written_and_a_message_says_what_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -9,7 +9,7 @@ import torch
 from fedtrain.recipes.text_classification.features import FeatureExtractor
 from tests.support.recipes.classifier import a_tokenizer, an_encoder
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 
 def test_a_frozen_encoder_reads_fewer_texts_at_once_on_a_small_card():

@@ -13,7 +13,7 @@ from fedtrain.errors import TryAgain
 from fedtrain.participant import devices
 from tests.support.participant.exchange import Ended, Exchange, Federation
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 SCRIPT = """\
 import torch, fedtrain

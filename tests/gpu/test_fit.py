@@ -102,6 +102,7 @@ def watch_shapes(site):
     return shapes
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", [SFT, TextClassification, TokenClassification])
 def test_the_defaults_fit_a_small_card_and_give_the_same_update(site, kind, capfd):
     begin(site, kind)
@@ -122,6 +123,7 @@ def test_the_defaults_fit_a_small_card_and_give_the_same_update(site, kind, capf
     assert one.metrics["loss"] == pytest.approx(other.metrics["loss"], rel=1e-5)
 
 
+@pytest.mark.release
 def test_checkpointing_and_the_search_leave_dropout_as_it_is(site):
     begin(site, lengths=(15, 9, 4), attention_dropout=0.3, intermediate_size=32)
     default, given = (site.task(1, attempt, steps=2, maxLength=16) for attempt in (1, 2))
@@ -132,6 +134,7 @@ def test_checkpointing_and_the_search_leave_dropout_as_it_is(site):
     assert distance(site.update(default), site.update(given)) < 1e-5
 
 
+@pytest.mark.release
 def test_padded_packed_rows_give_the_same_update_within_the_models_positions(site):
     begin(site, lengths=(90, 50, 30, 20), max_position_embeddings=150, intermediate_size=32)
     plain, packed = (
@@ -145,6 +148,7 @@ def test_padded_packed_rows_give_the_same_update_within_the_models_positions(sit
     assert distance(site.update(packed), site.update(plain)) < 1e-3
 
 
+@pytest.mark.release
 def test_only_a_pass_that_the_records_need_fails_a_round_and_it_does_so_early(site):
     begin(site, lengths=(20, 30))
     leave_free(50)
@@ -164,6 +168,7 @@ def test_only_a_pass_that_the_records_need_fails_a_round_and_it_does_so_early(si
     assert not shapes
 
 
+@pytest.mark.release
 def test_an_evaluation_fits_a_small_card(site):
     begin(site, lengths=LONG * 2)
     large, small = (site.exchange.evaluate(attempt=attempt) for attempt in (1, 2))
@@ -198,6 +203,7 @@ def test_a_round_that_resumes_with_more_free_memory_gives_the_same_bits(site):
     assert np.array_equal(site.update(whole), site.update(resumed))
 
 
+@pytest.mark.promise
 def test_with_a_budget_the_defaults_fit_a_small_card_and_give_the_same_gradients(site):
     site.patch.setattr(budget, "draw_noise", lambda _: 200.0)
     begin(site, lengths=(250, 30, 9), num_hidden_layers=8)
@@ -216,6 +222,7 @@ def test_with_a_budget_the_defaults_fit_a_small_card_and_give_the_same_gradients
     assert found.dist(expected) < 1e-4 * expected.norm()
 
 
+@pytest.mark.promise
 def test_a_private_step_in_pieces_gives_the_clipped_sum_of_the_cpu(site):
     site.patch.setattr(budget, "draw_noise", lambda _: 200.0)
     site.patch.setattr(pieces, "_LOGITS_PER_PIECE", 8 * SIZES["vocab_size"])
@@ -248,6 +255,7 @@ def test_a_private_step_in_pieces_gives_the_clipped_sum_of_the_cpu(site):
         assert found.cpu().dist(expected) < 1e-3 * expected.norm()
 
 
+@pytest.mark.release
 def test_the_search_begins_with_a_pass_that_leaves_room_for_cudas_libraries(site):
     begin(site, lengths=(20, 9), intermediate_size=32)
     shapes, make_up = [], MicroBatches.make_up
@@ -261,6 +269,7 @@ def test_the_search_begins_with_a_pass_that_leaves_room_for_cudas_libraries(site
     assert shapes == [(4, 32), (128, 32)]
 
 
+@pytest.mark.release
 def test_a_model_without_checkpointing_trains_unless_it_is_required(site, capfd):
     site.patch.setattr(transformers.LlamaPreTrainedModel, "supports_gradient_checkpointing", False)
     site.begin("--lora")
@@ -270,6 +279,7 @@ def test_a_model_without_checkpointing_trains_unless_it_is_required(site, capfd)
         site.run(site.task(1, 2, gradientCheckpointing=True))
 
 
+@pytest.mark.release
 def test_the_search_leaves_no_trace(tmp_path):
     a_model(attention_dropout=0.5).save_pretrained(tmp_path)
     a_tokenizer().save_pretrained(tmp_path)
@@ -317,6 +327,7 @@ def test_ranks_agree_on_what_the_smaller_card_fits(site, fsdp):
     assert distance(site.update(two), site.update(one)) < 1e-3
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("kind", "extra", "advised"),
     [

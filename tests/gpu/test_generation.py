@@ -5,7 +5,7 @@ import pytest
 from fedtrain.recipes.sft import generation
 from tests.support.recipes.sft import a_model
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 
 def test_little_memory_gives_smaller_batches_and_the_same_answers(monkeypatch) -> None:

@@ -15,7 +15,7 @@ from fedtrain.recipes.training.packing import pack_batch
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.recipes.sft import a_model, a_tokenizer
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 TOKENS = 4
 RECORDS = [

@@ -13,7 +13,7 @@ import pytest
 from devcluster import simulated_gpu
 from tests.support.local.federation import Federation
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 SCRIPT = """
 import json, os, time
@@ -48,7 +48,6 @@ def test_the_driver_is_asked_for_the_gpus(monkeypatch: pytest.MonkeyPatch, count
 
 @pytest.mark.parametrize("count", [1, 2, 4])
 @pytest.mark.parametrize("pods", ["PerRound", "Resident"])
-@pytest.mark.release  # tests/local/test_gpus.py shows the same without torch
 def test_three_participants_train_on_cards_of_their_own(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int, pods: str
 ) -> None:

@@ -99,6 +99,7 @@ def attempt_round(
     return taken
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fused", [True, False])
 def test_a_resumed_round_with_dropout_gives_the_same_bits(
     federation: Federation, fused: bool
@@ -111,6 +112,7 @@ def test_a_resumed_round_with_dropout_gives_the_same_bits(
     np.testing.assert_array_equal(resumed, whole)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fused", [True, False])
 def test_a_checkpoint_from_the_cpu_resumes_on_a_gpu(federation: Federation, fused: bool) -> None:
     federation.begin(a_model("cpu"))
@@ -118,6 +120,7 @@ def test_a_checkpoint_from_the_cpu_resumes_on_a_gpu(federation: Federation, fuse
     assert attempt_round(federation, 2, a_model("cuda"), fused=fused) == [2, 3]
 
 
+@pytest.mark.promise
 @moved
 @pytest.mark.parametrize("microbatch", [None, 1])
 def test_private_steps_are_charged_and_get_new_noise_in_each_attempt(
@@ -134,6 +137,7 @@ def test_private_steps_are_charged_and_get_new_noise_in_each_attempt(
     assert not np.allclose(hospital.update(1, 1)["0.weight"], hospital.update(1, 2)["0.weight"])
 
 
+@pytest.mark.release
 def test_the_progress_shows_the_peak_memory_of_the_gpu(federation, tmp_path, monkeypatch) -> None:
     model = a_model("cuda")
     federation.begin(model)

@@ -38,6 +38,7 @@ def read_update(federation, task):
         return np.concatenate([file.read(name).ravel() for name in sorted(file.tensors)])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("moves_back", [False, True])
 @pytest.mark.parametrize(
     "changes",
@@ -67,6 +68,7 @@ def test_a_model_that_moves_in_each_round_trains_as_on_the_cpu(federation, chang
         federation.accept(number, {"north": (number, 1), "south": (number, 1)})
 
 
+@pytest.mark.release
 def test_scaffolds_correction_follows_its_parameter():
     model = nn.Linear(2, 1, bias=False)
     weights, optimizer = create_weights(model), torch.optim.SGD(model.parameters(), lr=1)
@@ -78,6 +80,7 @@ def test_scaffolds_correction_follows_its_parameter():
     torch.testing.assert_close(model.weight.detach().cpu(), before - 1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fused", [False, True])
 @pytest.mark.parametrize("moves_late", [False, True])
 def test_a_resumed_round_with_dropout_has_the_same_bits(federation, fused, moves_late):
@@ -114,6 +117,7 @@ torch.save(torch.rand(8, device="cuda").cpu(), {path!r})
 """
 
 
+@pytest.mark.release
 def test_the_gpus_generator_is_restored_in_a_process_that_has_not_used_the_gpu_yet(tmp_path):
     path = str(tmp_path / "states")
     torch.manual_seed(2)
@@ -123,6 +127,7 @@ def test_the_gpus_generator_is_restored_in_a_process_that_has_not_used_the_gpu_y
     assert torch.equal(torch.load(path), torch.rand(8, device="cuda").cpu())
 
 
+@pytest.mark.promise
 def test_dropout_is_secret_on_a_gpu_to_which_the_model_moves_after_rnd_private(federation):
     hospital, masks = Hospital(federation), []
 
@@ -141,6 +146,7 @@ def test_dropout_is_secret_on_a_gpu_to_which_the_model_moves_after_rnd_private(f
     assert masks[0].isdisjoint(masks[1])
 
 
+@pytest.mark.promise
 def test_seed_and_offset_of_each_gpus_generator_come_from_the_operating_system(monkeypatch):
     torch.cuda.init()
     monkeypatch.setattr(randomness.os, "urandom", lambda size: b"\x11" * size)

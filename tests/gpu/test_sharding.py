@@ -11,7 +11,7 @@ from fedtrain.recipes.training import script
 from tests.support.recipes.classifier import ClassifierSite, an_encoder, save_base
 from tests.support.recipes.sft import Site, a_model, distance, write_script
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 WATCH = """
 import torch
@@ -81,7 +81,6 @@ def test_sharded_ranks_gather_bfloat16_and_never_run_the_model_on_the_cpu(site: 
     assert "<torch.float32 on cuda>" not in log
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("fsdp", [True, False])
 def test_two_ranks_in_float32_train_as_one_does(site: Site, fsdp: bool) -> None:
     apart, log = train_alone_and_on_two(site, bf16=False, fsdp=fsdp, packing=True)
@@ -90,7 +89,6 @@ def test_two_ranks_in_float32_train_as_one_does(site: Site, fsdp: bool) -> None:
     assert "<torch.bfloat16 on cuda>" not in log
 
 
-@pytest.mark.release
 def test_a_sharded_classifier_passes_its_probe_in_bfloat16(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from torch import nn
 from devcluster import simulated_gpu
 from tests.support.kubectl import ROOT
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
 COUNT = """\
 import ctypes
@@ -110,7 +110,6 @@ def test_the_simulated_driver_counts_the_visible_cards(visible: str | None, expe
     assert run("-c", COUNT, environment=environment) == expected
 
 
-@pytest.mark.release
 def test_the_simulation_survives_a_new_python_path_and_hides_no_sitecustomize(
     tmp_path: Path,
 ) -> None:
@@ -120,7 +119,6 @@ def test_the_simulation_survives_a_new_python_path_and_hides_no_sitecustomize(
     assert run("-c", code, environment=environment) == "the other one\nKernelInstaller"
 
 
-@pytest.mark.release
 def test_processes_that_compile_the_library_at_once_all_get_a_whole_one(tmp_path: Path) -> None:
     environment = os.environ | {"FEDTRAIN_CACHE": str(tmp_path), "PYTHONPATH": str(ROOT)}
     environment.pop("CUDA_VISIBLE_DEVICES", None)

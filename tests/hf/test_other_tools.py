@@ -82,6 +82,7 @@ def read(file):
     return json.loads(file.read_text())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ROPES)
 def test_a_config_has_the_old_names_for_rope_and_means_the_same(a_training, tmp_path, kind):
     from transformers import AutoModelForCausalLM
@@ -106,6 +107,7 @@ def test_a_merged_model_has_the_old_names_and_follows_the_umask(a_training, tmp_
     assert read(out / "config.json")["rope_theta"] == 7
 
 
+@pytest.mark.release
 def test_merging_a_whole_model_restores_the_original_tensor_names(a_training, tmp_path):
     from safetensors.torch import load_file
 
@@ -115,6 +117,7 @@ def test_merging_a_whole_model_restores_the_original_tensor_names(a_training, tm
     torch.testing.assert_close(head, model.get_output_embeddings().weight)
 
 
+@pytest.mark.release
 def test_a_tokenizer_has_the_settings_that_transformers_4_reads(a_training, tmp_path):
     from transformers import AutoTokenizer
 
@@ -128,6 +131,7 @@ def test_a_tokenizer_has_the_settings_that_transformers_4_reads(a_training, tmp_
     assert AutoTokenizer.from_pretrained(out).extra_special_tokens == ["<turn>"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("change", [None, "template", "vocabulary"])
 def test_a_merged_model_has_the_base_models_files_that_still_apply(a_training, tmp_path, change):
     from transformers import AutoTokenizer
@@ -147,6 +151,7 @@ def test_a_merged_model_has_the_base_models_files_that_still_apply(a_training, t
     assert (opened("w3 w4"), opened.chat_template) == (tokenizer("w3 w4"), tokenizer.chat_template)
 
 
+@pytest.mark.release
 def test_a_whole_model_gets_the_sentencepiece_model_of_its_base(a_training, tmp_path):
     tokenizer, out = a_llama_tokenizer(), tmp_path / "out"
     (base := tmp_path / "base").mkdir()
@@ -156,6 +161,7 @@ def test_a_whole_model_gets_the_sentencepiece_model_of_its_base(a_training, tmp_
     assert (out / "tokenizer.model").read_bytes() == content
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_adapter", [False, True])
 def test_a_multimodal_model_keeps_its_processor(a_training, tmp_path, is_adapter):
     from transformers import AutoModelForCausalLM, AutoProcessor, AutoTokenizer

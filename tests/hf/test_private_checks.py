@@ -4,7 +4,7 @@ from dataclasses import fields
 
 import pytest
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.promise]
 
 # Before you add a name, read what the Trainer does with it. If it can mix people, report on them or
 # change a step in a way that the private steps ignore, refuse it in `private_checks` instead.

@@ -7,6 +7,8 @@ import pytest
 import torch
 from torch.optim.lr_scheduler import LambdaLR
 
+from tests.support.tiers import some
+
 transformers = pytest.importorskip("transformers")
 from fedtrain import hf  # noqa: E402
 from fedtrain.errors import ContractError  # noqa: E402
@@ -84,18 +86,21 @@ def train(federation, tmp_path, monkeypatch):
 @BOTH
 @pytest.mark.parametrize(
     "changes",
-    [
-        {"learning_rate": 0.1},
-        {"learning_rate": 0.1, "warmup_steps": 2, "lr_scheduler_type": "polynomial"},
-        {"weight_decay": 0.5},
-        {"adam_beta1": 0.5, "adam_beta2": 0.6, "adam_epsilon": 0.1},
-        {"lr_scheduler_type": "cosine", "lr_scheduler_kwargs": {"num_cycles": 2}},
-        {"per_device_train_batch_size": 3},
-        {"gradient_accumulation_steps": 2},
-        {"label_smoothing_factor": 0.4},
-        {"max_grad_norm": 0.01},
-    ],
-    ids="+".join,
+    some(
+        [
+            {"learning_rate": 0.1},
+            {"learning_rate": 0.1, "warmup_steps": 2, "lr_scheduler_type": "polynomial"},
+            {"weight_decay": 0.5},
+            {"adam_beta1": 0.5, "adam_beta2": 0.6, "adam_epsilon": 0.1},
+            {"lr_scheduler_type": "cosine", "lr_scheduler_kwargs": {"num_cycles": 2}},
+            {"per_device_train_batch_size": 3},
+            {"gradient_accumulation_steps": 2},
+            {"label_smoothing_factor": 0.4},
+            {"max_grad_norm": 0.01},
+        ],
+        of=3,
+        ids="+".join,
+    ),
 )
 def test_a_change_trains_as_if_the_trainer_had_been_built_with_it(train, every, changes):
     changed = train(every, changes=changes)
@@ -110,6 +115,7 @@ def test_a_learning_rate_is_applied_to_a_kept_optimizer(train, every):
     np.testing.assert_array_equal(changed, expected)
 
 
+@pytest.mark.promise
 @BOTH
 def test_a_budget_is_spent_at_the_learning_rate_that_was_set(train, every):
     given = {"max_steps": 2 if every else 1, "lr_scheduler_type": "constant"}

@@ -196,6 +196,7 @@ def test_across_rounds_the_schedule_continues_where_the_federation_is(north: Par
         assert (receipt.steps, receipt.samples) == (EVERY, 26)
 
 
+@pytest.mark.release
 @BOTH
 def test_one_process_for_all_rounds_and_one_for_each_hand_in_the_same(
     north: Participant, mode: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
@@ -349,6 +350,7 @@ def test_a_round_beyond_the_schedule_is_refused(north: Participant) -> None:
     assert caught.value.reason == "ScheduleTooShort"
 
 
+@pytest.mark.promise
 @BOTH
 def test_a_privacy_budget_needs_the_patients(north: Participant, mode: Any) -> None:
     (task,) = north.tasks(1, budget={"epsilon": 3, "delta": 1e-5, "rounds": 4})
@@ -439,6 +441,7 @@ def test_two_ranks_learn_what_one_process_does(north: Participant, tmp_path: Pat
     assert (receipt.steps, receipt.samples) == (EVERY, 26)
 
 
+@pytest.mark.release
 @pytest.mark.gpu
 @pytest.mark.usefixtures("forked")
 @pytest.mark.parametrize("fsdp", [False, True])

@@ -17,7 +17,7 @@ from tests.support.hub_process import TRAINER, Hub, hub, report
 
 __all__ = ["hub"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
 NAMES, SHAPES = ("a", "b", "c", "d"), {"w": (10,)}
 

@@ -28,7 +28,7 @@ from tests.support.hub_process import TOKEN, TRAINER, Hub, hub, report
 
 __all__ = ["hub"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
 
 @pytest.fixture(scope="module")
@@ -303,6 +303,7 @@ LONG_REPORTS = [
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("lines", "texts"), [(20, [b'{"beat":1}'] * 500), (300, LONG_REPORTS)])
 @pytest.mark.linux
 def test_a_participant_that_never_stops_sending_does_not_delay_others(

@@ -19,6 +19,8 @@ from fedtrain.identity.credentials import ParticipantIdentity, load_identity
 from fedtrain.identity.keys import KeyInvalid, PublicKey, SecretKey
 from fedtrain.identity.roster import Roster, RosterInvalid
 
+pytestmark = pytest.mark.promise
+
 
 @pytest.fixture
 def three(tmp_path, monkeypatch, capsys):

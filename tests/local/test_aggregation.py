@@ -58,6 +58,7 @@ def test_every_round_was_accepted_by_all_shards_alike(sharded: Any) -> None:
         assert record["status"]["aggregation"]["attempt"] == 1
 
 
+@pytest.mark.release
 def test_one_process_makes_the_same_model_and_the_same_state(sharded: Any, federation: Any) -> None:
     result = federation.of(TWO, **SPEC).run("--give-up-after", "20s")
     assert result.returncode == 0, result.stderr
@@ -102,6 +103,7 @@ def test_every_participant_has_a_scratch_of_its_own(sharded: Any) -> None:
     assert {path.name for path in (sharded.out / "scratch").iterdir()} == {"a", "b"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=for_release), 2])
 def test_too_few_sound_updates_are_named_whichever_shard_ends_first(
     federation: Any, shards: int

@@ -25,6 +25,7 @@ from tests.support.tiers import for_release
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.release
 def test_sealed_adapters_continue_with_one_new_field(tmp_path):
     sealing, options = seal(tmp_path)
     spec = an_adapter(tmp_path, "FrozenA") | sealing
@@ -51,6 +52,7 @@ def test_sealed_adapters_continue_with_one_new_field(tmp_path):
     assert f"| first | 1 | {model.digest} | none |" in (tmp_path / "exported/README.md").read_text()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("aggregation", ["Factors", pytest.param("Product", marks=for_release)])
 def test_another_alpha_in_the_script_is_refused_unless_the_factors_include_it(
     tmp_path, aggregation

@@ -38,6 +38,7 @@ def test_forgetting_to_submit_fails_at_once_with_the_remedy(federation: Any) -> 
     assert federation.status["phase"] == "Failed"
 
 
+@pytest.mark.release
 def test_a_late_participant_is_left_out(federation: Any) -> None:
     people = {"a": [], "b": ["--sleep", "60"]}
     federation.of(people, rounds=1, quorum={"minimum": 1, "deadline": "8s"})
@@ -47,6 +48,7 @@ def test_a_late_participant_is_left_out(federation: Any) -> None:
     assert federation.processes == []
 
 
+@pytest.mark.release
 def test_a_run_whose_scripts_all_fail_ends_without_waiting(federation: Any) -> None:
     """If all scripts fail, the run ends well before the ten minutes of --give-up-after."""
     fails = ["--raise-in", "1"]
@@ -76,6 +78,7 @@ def test_an_initial_model_that_always_fails_ends_the_run_after_its_retries(
     assert result.stderr.count("participant a: ModuleNotFoundError: No module named 'nowhere'") == 2
 
 
+@pytest.mark.release
 def test_a_blocked_run_does_not_give_up_during_an_attempt(federation: Any) -> None:
     script = federation.of({"a": []}, rounds=1, retries=1).folder / "train.py"
     fails_once = """
@@ -90,6 +93,7 @@ if (task := json.loads(os.environ["FEDTRAIN_TASK"]))["role"] == "init":
     assert "AssertionError" in result.stderr
 
 
+@pytest.mark.release
 def test_a_checkpoint_that_cannot_be_read_ends_the_run_at_once(
     federation: Any, three: Three
 ) -> None:
@@ -102,6 +106,7 @@ def test_a_checkpoint_that_cannot_be_read_ends_the_run_at_once(
     assert (federation.out / "logs" / "linear-init-0-2.log").exists(), "the next run tries again"
 
 
+@pytest.mark.release
 def test_a_suspended_training_waits_for_the_file_to_change(federation: Any) -> None:
     federation.of({"a": []}, rounds=1, suspend=True)
     suspended = federation.run()
@@ -143,6 +148,7 @@ def test_a_command_that_is_not_there_is_named(federation: Any, three: Three) -> 
     assert "'no-such-program' cannot be started" in result.stderr
 
 
+@pytest.mark.release
 def test_a_script_that_fails_after_its_update_was_rejected_ends_the_run(federation: Any) -> None:
     script = federation.of({"a": []}, rounds=1, retries=0, pods="PerRound").folder / "train.py"
     damage = """

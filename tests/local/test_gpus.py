@@ -61,6 +61,7 @@ def test_three_participants_never_share_a_card(federation: Federation, cards: st
     assert "trainer.resources" not in result.stdout
 
 
+@pytest.mark.release
 def test_without_gpus_it_warns_once_and_uses_the_cpu(federation: Federation):
     result = ask_for(federation, 1, "ab", rounds=1).run(CUDA_VISIBLE_DEVICES="")
     assert result.returncode == 0, result.stderr

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
 
+@pytest.mark.smoke
 def test_killed_again_and_again_it_ends_with_the_same_bytes(
     undisturbed: Any, federation: Any
 ) -> None:
@@ -40,6 +41,7 @@ def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_fail
     assert [p["state"] for p in federation.records[1]["status"]["participants"]] == ["Accepted"]
 
 
+@pytest.mark.release
 @pytest.mark.linux
 def test_a_process_that_heeds_no_signal_is_ended_by_the_next_run(federation: Any) -> None:
     federation.of({"a": ["--sleep", "600", "--stubborn"]}, rounds=1)
@@ -51,6 +53,7 @@ def test_a_process_that_heeds_no_signal_is_ended_by_the_next_run(federation: Any
     federation.wait_for(lambda: not left & set(federation.processes))
 
 
+@pytest.mark.release
 @pytest.mark.linux
 def test_a_second_run_in_one_folder_is_refused(federation: Any) -> None:
     federation.of({"a": []}, trainer={"image": "x", "command": ["sleep", "30"]})

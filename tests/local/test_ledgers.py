@@ -73,6 +73,7 @@ def first(tmp_path: Path) -> Run:
     return made
 
 
+@pytest.mark.promise
 def test_continuations_add_up_also_after_a_retry_and_without_the_first(
     tmp_path: Path, first: Run
 ) -> None:
@@ -86,6 +87,7 @@ def test_continuations_add_up_also_after_a_retry_and_without_the_first(
     assert ledger.read(third.scratch).limit == ledger.Limit(epsilon=30, delta=1e-5)
 
 
+@pytest.mark.promise
 def test_a_participant_that_skips_a_training_keeps_its_ledger(tmp_path: Path, first: Run) -> None:
     Run(tmp_path, "second", "first", name="south").start()
     third = Run(tmp_path, "third", "second").train()
@@ -93,6 +95,7 @@ def test_a_participant_that_skips_a_training_keeps_its_ledger(tmp_path: Path, fi
     assert ledger.read(third.scratch).limit == ledger.Limit(epsilon=20, delta=1e-5)
 
 
+@pytest.mark.promise
 def test_a_continuation_without_a_limit_waits_for_one(tmp_path: Path) -> None:
     Run(tmp_path, "first").train()
     second = Run(tmp_path, "second", "first")
@@ -102,12 +105,14 @@ def test_a_continuation_without_a_limit_waits_for_one(tmp_path: Path) -> None:
     assert second.train().counted == ["first", "second"]
 
 
+@pytest.mark.promise
 def test_a_damaged_earlier_ledger_is_not_taken_for_an_empty_one(tmp_path: Path, first: Run) -> None:
     (first.scratch / ledger.FOLDER / ledger.LEDGER_FILE).write_text("{")
     with pytest.raises(UsageError, match="cannot be copied"):
         Run(tmp_path, "second", "first").start()
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("given", [{}, {"earlier": "first", "name": "renamed"}])
 def test_spending_that_is_not_counted_is_named(
     tmp_path: Path, first: Run, given: dict[str, str]
@@ -126,6 +131,7 @@ def claim(tmp_path: Path, first: Run) -> Path:
     return folder
 
 
+@pytest.mark.promise
 def test_a_continuation_spends_in_the_earlier_claim(tmp_path: Path, claim: Path) -> None:
     Run(tmp_path, "second", "first", name="south").start()
     assert Run(tmp_path, "third", "second").train().start() == []
@@ -133,6 +139,7 @@ def test_a_continuation_spends_in_the_earlier_claim(tmp_path: Path, claim: Path)
     assert (renamed.scratch.resolve(), renamed.counted) == (claim, ["first", "fourth", "third"])
 
 
+@pytest.mark.promise
 def test_a_copy_that_a_release_made_of_a_claim_returns_to_it(tmp_path: Path, claim: Path) -> None:
     second = Run(tmp_path, "second", "first")
     second.start()
@@ -142,6 +149,7 @@ def test_a_copy_that_a_release_made_of_a_claim_returns_to_it(tmp_path: Path, cla
     assert [line.uid for line in ledger.read(claim).lines] == ["first", "second"]
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("has_flag", [False, True])
 def test_a_continuation_refuses_another_folder_than_the_earlier_claim(
     tmp_path: Path, claim: Path, has_flag: bool

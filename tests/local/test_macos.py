@@ -12,7 +12,7 @@ from safetensors.numpy import load_file
 from fedoperator.cli import main
 from tests.support.local.federation import PATHS, ROOT
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 LARGE = """
 import sys

@@ -51,6 +51,7 @@ def test_a_resident_participant_that_would_wait_forever_for_a_gpu_is_refused(
     assert ("too few GPUs" in capsys.readouterr().err) == is_refused
 
 
+@pytest.mark.promise
 def test_a_participant_that_joins_a_continued_training_brings_its_ledger(tmp_path: Path):
     first, second = RunDir(tmp_path / "first"), RunDir(tmp_path / "second")
     first.scratch("b").mkdir(parents=True)

@@ -120,6 +120,7 @@ def test_a_personal_model_beats_the_global_one_on_local_data(apart: Any) -> None
     assert sent == {"model.safetensors", "update.safetensors"}
 
 
+@pytest.mark.release
 def test_an_evaluator_apart_decides_which_models_are_kept(apart: Any) -> None:
     evaluator = {"name": "held-out", "trainer": {"args": ["--part", "0"]}}
     apart.of({"b": ["--part", "1"]}, rounds=4, parameters={"steps": 3}, pods="Resident")

@@ -93,7 +93,7 @@ LONG = (
     "a random half, pruned, sometimes evaluated by all",
     "two nodes, topk, and a personal model in the end",
 )
-"""`make test` leaves these federations to `make test-release`."""
+"""`.ci/run` leaves these federations to `make test-release`."""
 
 
 class Finished:
@@ -152,6 +152,7 @@ def finished(
         made.close()
 
 
+@pytest.mark.release
 def test_the_pods_are_exactly_those_of_the_plan(finished: Finished) -> None:
     assert finished.pods == Counter({str(r): n for r, n in finished.plan.pods.items()})
 

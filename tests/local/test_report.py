@@ -229,6 +229,7 @@ def test_a_metric_of_every_other_round_is_drawn_as_a_line(reader: Reader, tmp_pa
     assert reader.complaints == []
 
 
+@pytest.mark.release
 def test_a_page_that_complains_or_asks_outside_is_noticed(reader: Reader, tmp_path: Path) -> None:
     path = tmp_path / "bad.html"
     path.write_text(
@@ -241,6 +242,7 @@ def test_a_page_that_complains_or_asks_outside_is_noticed(reader: Reader, tmp_pa
     assert "asked for http://127.0.0.1:9/x" in heard
 
 
+@pytest.mark.release
 def test_the_same_run_gives_the_same_bytes_in_every_process(lived: Any) -> None:
     first, second = (report(str(lived.out), "-o", "-", PYTHONHASHSEED=seed) for seed in "12")
     assert first.returncode == second.returncode == 0

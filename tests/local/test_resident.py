@@ -55,6 +55,8 @@ def test_the_same_digests_as_with_processes_of_a_round_each(
     assert federation.processes == []
 
 
+@pytest.mark.release
+@pytest.mark.real_python
 @pytest.mark.linux
 def test_a_killed_participant_and_a_killed_hub_come_back_and_change_nothing(
     federation: Any, undisturbed: Any
@@ -82,6 +84,7 @@ def test_an_interrupted_run_continues_when_started_again(federation: Any, undist
     assert federation.digest == undisturbed.digest
 
 
+@pytest.mark.release
 def test_a_script_that_fails_in_a_later_round_is_reported_with_its_reason_and_log(
     federation: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:

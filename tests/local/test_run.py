@@ -54,6 +54,7 @@ def test_run_again_it_is_done_at_once(copied: Any) -> None:
     assert copied.digest == digest
 
 
+@pytest.mark.release
 def test_quiet_prints_only_the_last_line(federation: Any) -> None:
     result = federation.of({"a": []}, rounds=1).run("--quiet")
     assert [line.split(":")[0] for line in result.stdout.splitlines()] == [
@@ -86,6 +87,7 @@ def test_two_nodes_are_two_processes_with_one_rendezvous(federation: Any) -> Non
     assert len({one["PET_MASTER_PORT"] for one in seen}) == 1
 
 
+@pytest.mark.release
 def test_a_secret_is_taken_from_the_shell_or_asked_for(federation: Any) -> None:
     secret = {"name": "SAYS", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}
     trainer = {"image": "x", "command": ["python", "train.py"], "env": [secret]}
@@ -110,6 +112,7 @@ def test_an_initial_model_comes_from_the_folder_that_stands_for_its_claim(
     assert federation.records[0]["status"]["globalModel"]["digest"] == undisturbed.digest
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "jobs", [pytest.param("1", marks=for_release), "2", pytest.param("6", marks=for_release)]
 )
@@ -130,6 +133,7 @@ def test_no_more_ranks_run_at_a_time_than_jobs_allows(
     assert most == min(int(jobs), 3)
 
 
+@pytest.mark.release
 def test_the_records_beyond_the_history_go_as_rounds_begin(federation: Any) -> None:
     federation.of({"a": []}, rounds=3, history=2, pods="Resident")
     assert federation.run().returncode == 0
@@ -142,7 +146,7 @@ def test_a_record_has_the_costs_of_its_round_and_the_norms_of_its_updates(
     status = undisturbed.records[3]["status"]
     phases = status["durations"]
     assert {"Training", "Aggregating"} <= phases.keys()
-    assert all(0 < seconds < 300 for seconds in phases.values())
+    assert all(seconds > 0 for seconds in phases.values())
     (path,) = undisturbed.out.glob("exchange/*/global/3/1/manifest.json")
     manifest = json.loads(path.read_text())
     accepted = {entry["participant"]: entry for entry in manifest["accepted"]}

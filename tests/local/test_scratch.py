@@ -41,6 +41,7 @@ def claim(tmp_path: Path) -> Path:
     return tmp_path / "claim"
 
 
+@pytest.mark.promise
 def test_runs_with_one_claim_share_a_ledger_and_a_new_ledger_is_announced(
     tmp_path: Path, claim: Path
 ) -> None:

@@ -134,6 +134,7 @@ def test_suspending_ends_the_script_at_a_site(site: Site, state: str) -> None:
     federation.wait_for(lambda: not site.scripts)
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.linux
 def test_a_running_coordinator_stops_its_sites_and_resumes_them(site: Site) -> None:

@@ -145,6 +145,7 @@ def test_a_model_has_the_same_bytes_if_a_participant_trains_at_its_site(
     assert sites.federation.digest == digest
 
 
+@pytest.mark.release
 def test_describe_says_why_a_site_waits_and_its_work_continues_while_the_coordinator_is_killed(
     sites: AtSites, capsys: Said
 ) -> None:
@@ -178,6 +179,7 @@ def test_sites_wait_while_the_gateway_starts_again(sites: AtSites) -> None:
     assert processes.find_marked(str(sites.federation.out / "gateway")) == []
 
 
+@pytest.mark.release
 def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites: AtSites) -> None:
     sites.write(rounds=1)
     process = sites.federation.start(*sites.listen, "--wait-for-sites=1s")

@@ -62,6 +62,7 @@ def lines(ax: Any) -> dict[str, list[tuple[float, float]]]:
     }
 
 
+@pytest.mark.thorough
 def test_every_metric_has_an_axes_with_the_models_and_the_participants(rounds) -> None:
     accuracy, loss = plot.plot_history(rounds, (), None)
     assert [ax.get_ylabel() for ax in (accuracy, loss)] == ["accuracy", "loss"]

@@ -115,6 +115,7 @@ print("begun", flush=True)
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("number", "then"),
     [
@@ -144,6 +145,7 @@ def test_its_processes_end_with(
         assert err.splitlines()[-1] == "KeyboardInterrupt"
 
 
+@pytest.mark.release
 def test_it_runs_from_any_thread(folder: Path, federation: Federation) -> None:
     seen: list[int] = []
     run = federation(rounds=1, participants=["north"]).run
@@ -163,6 +165,7 @@ def test_a_folder_in_which_another_works_is_refused(folder: Path, federation: Fe
     assert left_of(folder / "out") == []
 
 
+@pytest.mark.release
 def test_a_failed_training_gives_the_reason(folder: Path, federation: Federation) -> None:
     spec = {"participants": ["north"], "quorum": {"onMiss": "Fail"}}
     run = federation(fail=2, rounds=2, retries=0, **spec).run("out")
@@ -174,6 +177,7 @@ def test_a_failed_training_gives_the_reason(folder: Path, federation: Federation
     assert numbers(run.rounds) == [1]
 
 
+@pytest.mark.release
 def test_a_blocked_training_warns_and_is_ended_after_a_while(
     folder: Path, federation: Federation
 ) -> None:

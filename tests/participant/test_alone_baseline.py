@@ -53,6 +53,7 @@ class Script:
             b += 100  # what a script does after it has submitted never counts
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "fields",
     [
@@ -103,6 +104,7 @@ def test_a_model_that_diverges_fails_instead_of_being_measured(federation: Any) 
     assert raised.value.reason == "NotFinite"
 
 
+@pytest.mark.promise
 def test_a_task_with_a_privacy_budget_trains_nothing(federation: Any) -> None:
     exchange, script = federation.exchange, Script(federation)
     publish_initial(exchange, script)

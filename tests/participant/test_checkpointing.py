@@ -138,9 +138,7 @@ def test_killed_or_told_to_stop_and_resumed_by_as_many_ranks_the_bits_are_the_sa
     running = attempts.start(2, NOISY="1", SLOW="", SHOW="5")
     running.wait_for("reached 5")
     running.process.send_signal(signal.SIGTERM)
-    told = time.monotonic()
-    ended = running.end(seconds=20)
-    assert time.monotonic() - told < 10
+    ended = running.end(seconds=20)  # the launcher would end the ranks only after 27 s
     assert (ended.code, ended.message.reason) == (75, "Terminated"), ended.log
     assert "the next attempt resumes from there" in ended.message.message
     (saved,) = attempts.checkpoints

@@ -105,6 +105,7 @@ def test_files_are_as_large_as_schema_and_codec_say_whatever_was_trained(federat
         assert len(sizes) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "document", [INT8, INT2, {"name": "TopK", "fraction": 0.01, "block": 3000}]
 )

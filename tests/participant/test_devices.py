@@ -97,6 +97,7 @@ def test_a_script_without_torch_runs_and_does_not_get_it_imported(
     assert line.startswith("fedtrain: the model has float32 and int64 weights, on the CPU (")
 
 
+@pytest.mark.promise
 def test_the_launcher_learns_of_a_budget_that_only_a_later_task_has(
     federation: Federation, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

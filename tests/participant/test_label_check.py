@@ -126,6 +126,7 @@ def test_a_mismatch_of_shapes_does_not_advise_against_a_claim(federation):
 FROM_DATA = (["card", "loan", "hiv"], ["hiv", "card", "loan", "refund"], ["card"])
 
 
+@pytest.mark.promise
 def test_with_a_budget_only_the_participant_learns_how_its_labels_differ(federation, capsys):
     begin(federation, INTENTS, arrays=False)
     messages = set()
@@ -139,6 +140,7 @@ def test_with_a_budget_only_the_participant_learns_how_its_labels_differ(federat
     assert "label 2 is 'hiv'" in file.read_text()
 
 
+@pytest.mark.promise
 def test_with_a_budget_an_evaluation_is_acknowledged_whatever_the_labels(federation, capsys):
     begin(federation, INTENTS, arrays=False)
     capsys.readouterr()  # the log of the initial model

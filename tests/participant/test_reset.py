@@ -4,6 +4,7 @@ them.
 
 import gc
 
+import pytest
 import torch
 from torch import nn
 
@@ -97,6 +98,7 @@ def test_a_model_that_was_converted_in_inference_mode_trains_again() -> None:
     assert not any(t.is_inference() for t in (*model.parameters(), *model.buffers()))
 
 
+@pytest.mark.promise
 def test_a_private_task_finds_the_buffers_where_the_script_has_moved_the_model():
     model = torch.nn.Linear(2, 2)
     model.register_buffer("shift", torch.zeros(2), persistent=False)

@@ -6,6 +6,8 @@ import pytest
 
 from fedtrain.privacy import accounting
 
+pytestmark = pytest.mark.promise
+
 # (noise, rate, steps, delta, epsilon), printed by google_figures.py with dp-accounting 0.6.0.
 GOOGLE = [
     (0.6, 0.001, 10, 1e-05, 2.2563168),

@@ -12,8 +12,9 @@ from fedtrain.privacy.patients import Patients
 from tests.support.privacy.hospital import sum_clipped, watch_gradients
 
 pytestmark = [
-    pytest.mark.thorough,  # Transformers takes long to import
+    pytest.mark.thorough,
     pytest.mark.filterwarnings("ignore:`.*gradient_checkpointing.*` is deprecated"),
+    pytest.mark.promise,
 ]
 
 BATCH, DRAWN = 20, [0, 1, 2]

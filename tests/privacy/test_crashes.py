@@ -20,7 +20,7 @@ from tests.support.privacy import forks
 from tests.support.privacy.hospital import train
 from tests.support.tiers import some
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 POINTS = ("training", "before the line", "after the line", "first bytes", "published", "never")
 KILLED, SPENT = 9, 65

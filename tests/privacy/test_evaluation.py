@@ -15,6 +15,8 @@ from tests.support.participant.exchange import Exchange
 from tests.support.privacy import forks
 from tests.support.privacy.hospital import BUDGET
 
+pytestmark = pytest.mark.promise
+
 RESULT = {"samples": 31719, "mean_age": 61.37, "broken": float("nan")}
 SECRETS = ("31719", "mean_age", "61.37", "broken")
 

@@ -34,6 +34,7 @@ def run(folder: Path, **changes) -> dict:
     return yaml.safe_load((folder / "out" / "status.yaml").read_text())
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 def test_a_hospital_learns_and_writes_down_what_its_patients_spent(tmp_path):
     document = yaml.safe_load((EXAMPLE / "federation.yaml").read_text())
@@ -57,6 +58,7 @@ def attacks(monkeypatch):
     return module
 
 
+@pytest.mark.promise
 @pytest.mark.thorough
 def test_the_budget_hides_images_and_patients_that_are_found_without_it(attacks, tmp_path):
     hospital = attacks.Hospital(tmp_path)

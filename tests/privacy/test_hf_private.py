@@ -32,7 +32,11 @@ from tests.support.privacy.language import (
 )
 from tests.support.recipes.sft import a_model, a_tokenizer
 
-pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore")]  # of TRL and PEFT
+pytestmark = [
+    pytest.mark.thorough,
+    pytest.mark.filterwarnings("ignore"),  # of TRL and PEFT
+    pytest.mark.promise,
+]
 
 LORA = {"r": 2, "lora_alpha": 80, "target_modules": "all-linear", "task_type": "CAUSAL_LM"}
 

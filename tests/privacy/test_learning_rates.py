@@ -8,6 +8,8 @@ from torch.optim import lr_scheduler
 from fedtrain.errors import ContractError
 from tests.support.privacy.hospital import classify, records, small_model
 
+pytestmark = pytest.mark.promise
+
 STEPS = 6
 
 
@@ -65,6 +67,7 @@ def run_whole_batches(name, rounds):
     return seen
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", SCHEDULES)
 def test_a_schedule_that_steps_after_every_batch_counts_steps_also_across_rounds(hospital, name):
     adam, seen = watch(hospital.model)

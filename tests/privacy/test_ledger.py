@@ -8,6 +8,8 @@ from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import BudgetChangedError, BudgetSpentError, LedgerError, Limit
 from tests.support.privacy.ledger_entries import LINE
 
+pytestmark = pytest.mark.promise
+
 
 def test_a_volume_without_files_has_a_ledger_without_lines(tmp_path):
     found = ledger.read(tmp_path)

@@ -9,6 +9,8 @@ from fedtrain.privacy import accounting, ledger, ledger_files
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.privacy.shared_budget import a_task, spend
 
+pytestmark = pytest.mark.promise
+
 
 def draw_local(folder, number, attempt=1):
     ledger.record(folder, replace(LINE, round=number, attempt=attempt))

@@ -17,6 +17,8 @@ from tests.support.privacy.hospital import BUDGET, PATIENTS
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites.offers import an_offer
 
+pytestmark = pytest.mark.promise
+
 RELEASED = Path(__file__).parent / "released" / "privacy"
 """Written by version 0.1.0: a limit of 9, and round 1 of 3 of the training OLD, which ran twice."""
 OLD, FIRST, SECOND = "0a0a0a0a-old", "1b1b1b1b-first", "2c2c2c2c-second"

@@ -4,7 +4,7 @@ import pytest
 import torch
 from torch import nn
 
-pytestmark = pytest.mark.thorough  # PEFT takes long to import
+pytestmark = [pytest.mark.thorough, pytest.mark.promise]  # PEFT takes long to import
 
 
 def test_only_the_adapter_gets_noise(hospital_with):

@@ -32,6 +32,8 @@ from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage
 from tests.support.sites.privacy_limits import BUDGET, offer
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["site"]
 
 UIDS = {"spring": "aaaaaaaa-1", "summer": "bbbbbbbb-2", "autumn": "cccccccc-3"}
@@ -105,6 +107,7 @@ def locate(site):
     return copies.locate(site.root, offer(participant="north"), site.given).folder
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("given", [SiteSettings(), ON_CLUSTER], ids=["machine", "cluster"])
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize(("verb", "spent"), [("charge", 3), ("other-people", 0)])

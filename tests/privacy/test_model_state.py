@@ -13,6 +13,8 @@ from fedtrain.privacy import mechanism
 from fedtrain.privacy.patients import Patients
 from tests.support.privacy.hospital import FORMS, classify, records, sum_clipped, watch_gradients
 
+pytestmark = pytest.mark.promise
+
 BATCH, DRAWN = 20, [0, 1, 2, 3]
 TRACES = {
     "attribute": lambda net: setattr(net, "scale", 2),
@@ -58,6 +60,7 @@ def assert_independent(gradients):
     torch.testing.assert_close([BATCH * one for one in gradients], [wanted, wanted])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("form", "size"), [("private", 1), (FORMS[0], 1), (FORMS[0], 2)])
 @pytest.mark.parametrize("trace", TRACES)
 def test_each_pass_finds_the_model_as_the_first_did(hospital_with, trace, form, size):
@@ -67,6 +70,7 @@ def test_each_pass_finds_the_model_as_the_first_did(hospital_with, trace, form, 
     assert_independent(seen)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("trace", TRACES)
 def test_a_resident_process_forgets_its_earlier_tasks(hospital_with, trace):
     model = Remembering(TRACES[trace])

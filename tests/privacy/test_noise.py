@@ -15,6 +15,8 @@ from torch.utils.data import DataLoader
 from fedtrain.privacy import mechanism, randomness
 from tests.support.privacy.hospital import FORMS, PATIENTS, records, watch_gradients
 
+pytestmark = pytest.mark.promise
+
 
 def record_noise(hospital):
     """The noisy sums that the optimizer gets in a round whose gradients are all zero."""
@@ -99,6 +101,7 @@ def seed_all(*_):
     random.seed(7)
 
 
+@pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:.*fork")
 @pytest.mark.parametrize("workers", [0, 1])
 @pytest.mark.parametrize("form", FORMS)

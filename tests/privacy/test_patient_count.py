@@ -12,6 +12,8 @@ from fedtrain.privacy.budget import AttemptBudget
 from tests.support.privacy.hospital import BUDGET
 from tests.support.sites.offers import an_offer
 
+pytestmark = pytest.mark.promise
+
 TASK = replace(an_offer().task, budget=BUDGET)
 
 
@@ -29,6 +31,7 @@ def plan(tmp_path, monkeypatch):
     return planned
 
 
+@pytest.mark.thorough
 def test_counts_scatter_as_much_as_the_ledger_charges_for(plan, tmp_path, noisy_count):
     for number in range(200):
         plan(str(number), 300, batch=0)  # a refusal after the count saves the search for the noise

@@ -11,6 +11,8 @@ from fedtrain.privacy import mechanism
 from fedtrain.privacy.patients import Patients
 from tests.support.privacy.hospital import PATIENTS, records, small_model
 
+pytestmark = pytest.mark.promise
+
 BATCH, STEPS, DRAWN = 20, 3, list(range(5))
 
 

@@ -17,6 +17,8 @@ from fedtrain.participant.loop import rounds
 from fedtrain.privacy import ledger
 from tests.support.privacy.hospital import PATIENTS, Hospital, records, train
 
+pytestmark = pytest.mark.promise
+
 
 def test_a_round_is_trained_written_down_and_sent_without_numbers_of_patients(hospital):
     receipt = hospital.train()
@@ -58,6 +60,7 @@ def test_later_rounds_use_the_number_of_patients_that_the_site_stated_first(hosp
     assert replace(second, round=1) == first
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("private", "budget", "name"),
     [
@@ -77,6 +80,7 @@ def test_a_training_cannot_change_its_numbers(hospital, private, budget, name):
     assert len(hospital.ledger.lines) == 1
 
 
+@pytest.mark.thorough
 def test_steps_take_the_place_of_epochs_and_the_noise_is_made_for_them(hospital):
     assert [hospital.train(number, steps=7)["steps"] for number in (1, 2, 3)] == [7, 7, 7]
     assert hospital.train(3, 2, steps=7)["epsilon"] == pytest.approx(8, abs=0.05)
@@ -92,6 +96,7 @@ def test_steps_also_count_without_a_budget(hospital):
     hospital.train(steps=7, body=body, changes={"budget": None})
 
 
+@pytest.mark.thorough
 def test_a_budget_that_is_spent_stops_the_training_before_it_trains(hospital):
     trained = []
 

@@ -17,7 +17,7 @@ from fedtrain.privacy.steps import PrivateSteps
 from tests.support.privacy import forks
 from tests.support.privacy.hospital import FORMS, classify, records
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 
 class Signal(nn.Module):

@@ -16,6 +16,8 @@ from fedtrain.privacy.local_noise import LocalRound
 from tests.support.privacy.hospital import FORMS, PATIENTS, classify, records, watch_gradients
 from tests.support.privacy.ledger_entries import LINE
 
+pytestmark = pytest.mark.promise
+
 
 class Interrupted(Exception):
     """Raised at the step at which a test simulates the kill of a pod."""

@@ -19,6 +19,8 @@ from fedtrain.privacy.accounting import CLIP
 from fedtrain.privacy.patients import Patients
 from tests.support.privacy.hospital import FORMS, sum_clipped, watch_gradients
 
+pytestmark = pytest.mark.promise
+
 OTHERS, BATCH, WEIGHTS = 11, 30, torch.tensor([1.0, 99.0])
 
 
@@ -198,6 +200,7 @@ def assert_bounded(without, with_patient):
     assert (with_patient - without).norm() <= CLIP * (1 + 1e-5)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("name", LOSSES)
 def test_with_any_loss_one_person_moves_the_sum_by_at_most_the_clipping_norm(measure, name, form):
@@ -231,6 +234,7 @@ def test_gradient_checkpointing_gives_the_clipped_sum(measure, form):
     torch.testing.assert_close(total, sum_clipped(make_model(), lambda n, r: first(n, *r), drawn))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16, torch.complex64])
 def test_a_gradient_of_millions_of_equal_values_is_clipped_to_the_norm(dtype):
     gradient = torch.full((1, 8_000_003), 0.3, dtype=dtype)

@@ -27,6 +27,8 @@ from tests.support.privacy.hospital import (
     watch_gradients,
 )
 
+pytestmark = pytest.mark.promise
+
 RARE = 5
 """A normally distributed number is more than this many standard deviations from its mean less than
 once in a million draws.

@@ -25,6 +25,8 @@ from tests.support.privacy.hospital import (
     watch_gradients,
 )
 
+pytestmark = pytest.mark.promise
+
 DRAWN = [0, 1, 2, 3, 4, 5, 6]
 Pair = collections.namedtuple("Pair", ["x", "y"])
 PAIRS = list(records())
@@ -80,6 +82,7 @@ DATA = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", DATA)
 def test_the_loss_gets_each_record_as_its_loader_would_collate_it(compare, name):
     data, loss = DATA[name]
@@ -124,6 +127,7 @@ LAYERS = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", LAYERS)
 def test_a_layer_gives_each_record_the_gradient_that_it_has_alone(compare, name):
     torch.manual_seed(0)

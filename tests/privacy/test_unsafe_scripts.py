@@ -17,6 +17,8 @@ from fedtrain.privacy.budget import check_task
 from fedtrain.privacy.mutation_check import MutationCheck
 from tests.support.privacy.hospital import PATIENTS, records, train
 
+pytestmark = pytest.mark.promise
+
 
 def refused(hospital, reason, sentence, **how):
     with pytest.raises((ContractError, DataError), match=sentence) as raised:
@@ -60,6 +62,7 @@ def new_storage(model):
 CHANGES = [second_optimizer, through_numpy, by_data, new_storage]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("when", ["before private", "between steps", "after the last step"])
 def test_a_tensor_that_anything_else_changed_is_not_sent(hospital, change, when):

@@ -36,6 +36,7 @@ def read_requests(cluster: SimulatedCluster) -> dict[str, Offer]:
     return {site: Offer.from_document(one, is_early=True) for site, (one,) in requests.items()}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("changes", "roles"),
     [

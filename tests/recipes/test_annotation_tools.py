@@ -323,6 +323,8 @@ def test_a_record_is_read_as_it_was_meant(tmp_path, name):
     assert meant == read(path, case.recipe, columns=case.columns)
 
 
+@pytest.mark.thorough
+@pytest.mark.promise
 @pytest.mark.parametrize("name", CASES)
 def test_with_a_budget_no_record_decides_about_another_or_fails_the_task(tmp_path, name):
     case, path = CASES[name], tmp_path / CASES[name].file
@@ -437,6 +439,7 @@ def test_a_started_training_is_warned_of_webanno(tmp_path):
     assert "warning: a.tsv is misread" in log
 
 
+@pytest.mark.promise
 def test_with_a_budget_only_the_first_line_can_say_that_a_file_is_webanno(tmp_path):
     (path := tmp_path / "a.conll").write_text("flu B-flu\n\n#FORMAT=WebAnno O\n")
     assert read(path, "tags", **PRIVATE)[0] == "[flu]"

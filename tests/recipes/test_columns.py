@@ -58,6 +58,7 @@ def test_a_context_column_that_no_record_has_is_an_error(tmp_path, dolly):
     assert raised.value.reason == "ColumnMissing"
 
 
+@pytest.mark.promise
 def test_with_a_budget_the_owner_learns_that_no_json_record_has_the_context(tmp_path, capsys):
     train, _ = load(tmp_path, "a.jsonl", '{"text": "a"}', context=("pasage",), **PRIVATE)
     assert len(train) == 1
@@ -98,6 +99,7 @@ def test_a_column_that_becomes_the_system_prompt_is_mentioned(tmp_path, capsys):
     assert "completion; not used: system\n" in capsys.readouterr().err
 
 
+@pytest.mark.promise
 def test_only_the_owner_sees_names_that_come_from_the_file(tmp_path, capsys):
     """Without a header, a row passes for one if it has a value that `columns` names."""
     content, columns = "Erika \x1b[2J,flu\nMax,cold\n", {"text": "flu"}

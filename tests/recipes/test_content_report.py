@@ -161,6 +161,7 @@ def test_records_that_are_left_out_are_no_damage_unless_a_file_has_no_others(tmp
         read(tmp_path, create, USUAL, rejected[:1])
 
 
+@pytest.mark.promise
 def test_the_owner_finds_the_values_on_the_scratch_volume_and_not_in_the_log(
     tmp_path, monkeypatch, capfd
 ):

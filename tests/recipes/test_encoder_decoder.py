@@ -104,6 +104,7 @@ def export_both_ways(site, folder, kind, lora, **parameters):
     return evaluate(site, **parameters), plain, merged
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("lora", [False, True], ids=["all", "lora"])
 @pytest.mark.parametrize("kind", ["flan", "bart"])
 def test_the_cards_code_opens_a_model_with_the_reported_loss(site, tmp_path, kind, lora):
@@ -192,6 +193,7 @@ def test_records_that_the_model_cannot_learn_are_refused(site, cause, row):
         site.run(site.task())
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("lora", [False, pytest.param(True, marks=for_release)])
 def test_with_a_budget_no_record_fails_the_task_or_exceeds_the_clipping_norm(site, capfd, lora):
     site.patch.setattr("fedtrain.privacy.budget.draw_noise", lambda _: 4.0)

@@ -63,6 +63,7 @@ def test_a_quotation_over_several_rows_does_not_join_them(tmp_path):
     assert notes == ["a.tsv has no CSV quoting, so its quotation marks are read as text"]
 
 
+@pytest.mark.promise
 def test_with_a_budget_lines_that_may_be_one_record_or_several_are_skipped(tmp_path):
     """As several records, the lines of one person's note would count as several people."""
     first, skipped, last = read(
@@ -108,6 +109,7 @@ def test_json_records_may_be_keyed_by_id_or_beside_other_keys(tmp_path, layout, 
     assert found == [tuple(record.values()) for record in records]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("layout", ["by id", "version first"])
 def test_such_a_file_is_streamed(tmp_path, layout):
     path = tmp_path / "a.json"

@@ -94,6 +94,7 @@ def test_a_resident_pod_fine_tunes_as_a_new_one_does(site):
     assert (other.steps, other.before, other.metrics) == (3, one.before, one.metrics)
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("fsdp", "words"),

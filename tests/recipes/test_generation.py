@@ -149,6 +149,7 @@ def test_all_metrics_cover_the_reported_records_whatever_their_order(site):
         evaluate(site, 3)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("budget", [None, BUDGET])
 def test_only_the_owners_folder_has_the_answers(site, capfd, budget):
     write_tests(site, [{"prompt": "w11 w12", "completion": "Erika\r=1+1\t=2\x1b[2J\u202e"}])
@@ -214,6 +215,7 @@ def test_two_ranks_report_what_one_does(site, kind, fsdp, lora):
     assert site.exchange.receipt(task).metrics == pytest.approx(one.metrics, rel=1e-4)
 
 
+@pytest.mark.promise
 def test_with_a_budget_the_weights_do_not_decide_how_long_generating_takes(site, monkeypatch):
     model, prompts, rows = build_model("llama"), [[n, n + 1] for n in range(5, 25)], []
     expected = Generator(model, LIMIT).generate(prompts)

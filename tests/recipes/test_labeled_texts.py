@@ -62,6 +62,7 @@ def test_a_record_without_exactly_one_known_label_is_unusable(tmp_path, cell, ca
     assert "secret" not in str(caught.value)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("cell", [r"['\secret']", "[1if 2 else 3]"])
 def test_a_cell_that_looks_like_python_causes_no_warning_that_quotes_it(tmp_path, cell):
     with warnings.catch_warnings(record=True, action="always") as caught, pytest.raises(DataError):
@@ -69,6 +70,7 @@ def test_a_cell_that_looks_like_python_causes_no_warning_that_quotes_it(tmp_path
     assert not caught
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("for_owner", [False, True])
 def test_only_the_owner_learns_the_unknown_labels(tmp_path, for_owner):
     rows, lines = [{"text": "a", "label": "secret" if n < 1 else "1"} for n in range(50)], []

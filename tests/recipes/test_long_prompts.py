@@ -90,6 +90,7 @@ def test_a_system_prompt_is_never_shortened(read):
         read(LONG, system="s" * LIMIT)
 
 
+@pytest.mark.promise
 def test_with_a_budget_no_record_decides_what_another_loses(read):
     private = {"private": True, "one_record_per_patient": True}
     alone = read(LONG, **private)[0]

@@ -80,6 +80,7 @@ def test_a_round_continues_after_sigterm(site, private):
         assert first | {"attempt": 3} == second
 
 
+@pytest.mark.promise
 def test_a_private_pass_is_paid_for_and_finds_no_trace_of_an_earlier_one(site):
     compute, seen = SFT.compute_losses, []
 
@@ -97,6 +98,7 @@ def test_a_private_pass_is_paid_for_and_finds_no_trace_of_an_earlier_one(site):
     assert all(lines > 0 and frequency == 1 for lines, frequency in seen)
 
 
+@pytest.mark.promise
 def test_a_process_with_a_budget_refuses_a_later_task_without_one(site):
     with pytest.raises(ContractError, match="budget"):
         site.run(make_private(site.task(steps=1)), plain := site.task(2, steps=1))

@@ -70,6 +70,7 @@ def train_and_merge(training, model, base, tmp_path):
     torch.testing.assert_close(opened(TOKENS).logits, model(TOKENS).logits, atol=1e-4, rtol=1e-4)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [

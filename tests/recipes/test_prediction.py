@@ -98,6 +98,7 @@ def compare_with_run(site, predict, truth):
     return read_predictions(printed.out)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("words", ["", "--freeze-base", "--lora --multi-label"])
 def test_labels_get_the_scores_of_the_run(tmp_path, monkeypatch, predict, words):
     site = ClassifierSite(tmp_path, monkeypatch)
@@ -109,6 +110,7 @@ def test_labels_get_the_scores_of_the_run(tmp_path, monkeypatch, predict, words)
     assert sum(right) / len(rows) == pytest.approx(predict.scores["accuracy"])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("kind", "words"), [("llama", ["--lora"]), ("t5", [])])
 def test_answers_get_the_scores_of_the_run(tmp_path, monkeypatch, predict, kind, words):
     site = Site(tmp_path, monkeypatch)

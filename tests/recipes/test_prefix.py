@@ -62,6 +62,7 @@ def differentiate(recipe, batch):
     return losses.detach(), torch.cat([one.flatten() for one in gradients]).numpy()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("kind", "options"),
     [
@@ -83,6 +84,7 @@ def test_losses_gradients_and_scores_are_those_of_separate_rows(tmp_path, kind, 
     assert [rows for rows, _ in recipe.shapes] == [1, 1, 7, 7]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", prefix.MODEL_TYPES)
 def test_a_cached_prefix_gives_the_same_losses(tmp_path, kind):
     recipe = a_recipe(tmp_path, kind, NO_DROPOUT, words=["--cache-prefix"])

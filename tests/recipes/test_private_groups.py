@@ -29,6 +29,8 @@ from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.recipes.classifier import LABELS, an_encoder, save_base
 
+pytestmark = pytest.mark.promise
+
 ENCODERS, DECODERS = ("bert", "roberta", "xlm-roberta"), ("llama", "qwen2", "qwen3")
 PAD, POISON = 1, 77
 CASES = [
@@ -121,6 +123,7 @@ def test_every_family_of_the_list_is_tested():
     assert {family.replace("-", "_") for family in ENCODERS + DECODERS} == set(FAMILIES)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("family", "kind", "words"), CASES)
 def test_a_gradient_is_that_of_an_ordinary_pass_and_has_the_same_bits_in_any_company(
     tmp_path, family, kind, words
@@ -138,6 +141,7 @@ def test_a_gradient_is_that_of_an_ordinary_pass_and_has_the_same_bits_in_any_com
     torch.testing.assert_close(together.losses.sort()[0], ordinary.losses.sort()[0])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("family", "kind"), [("bert", TextClassification), ("llama", SFT)])
 @pytest.mark.parametrize("threads", [1, 3])
 def test_one_person_moves_the_sum_by_the_clipping_norm_with_any_number_of_threads(
@@ -156,6 +160,7 @@ def test_one_person_moves_the_sum_by_the_clipping_norm_with_any_number_of_thread
     assert moved == pytest.approx(CLIP, abs=1e-5)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("by_position", [False, True])
 def test_a_library_that_rounds_by_the_size_of_the_batch_changes_nothing(
     tmp_path, monkeypatch, request, by_position
@@ -178,6 +183,7 @@ def test_a_library_that_rounds_by_the_size_of_the_batch_changes_nothing(
     assert together.list_bits() == add_each_alone(trainer, records).list_bits()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("family", "kind"), [("bert", TextClassification), ("llama", SFT)])
 @pytest.mark.parametrize("fault", [math.nan, math.inf, MemoryError])
 def test_a_record_that_overflows_or_fails_leaves_the_others_as_they_are(
@@ -232,6 +238,7 @@ EXPERTS = {"num_local_experts": 2, "num_experts_per_tok": 1}
 SLIDING = {"use_sliding_window": True, "sliding_window": 3, "max_window_layers": 0}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("family", "config"),
     [
@@ -251,6 +258,7 @@ def test_options_that_keep_records_apart_share_passes(tmp_path, family, config):
     torch.testing.assert_close(together.sum_clipped(), expected, atol=2e-5, rtol=0)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("family", "options", "cause"),
     [
@@ -305,6 +313,7 @@ def test_without_memory_for_a_shared_pass_each_record_gets_its_own(tmp_path, mon
     assert "MemoryError" in capfd.readouterr().err
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("family", [*ENCODERS, *DECODERS, "electra"])
 def test_frozen_features_have_the_same_bits_in_any_company(tmp_path, family):
     config = {"num_key_value_heads": 2} if family == "electra" else {}
@@ -339,6 +348,7 @@ def make_prompts(trainer, lengths=(8, 9, 13, 15, 19, 19, 20, 23, 31, 32)):
     return [overwrite_prefix(record, prefix) for record in make_records(trainer, lengths)]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("family", DECODERS)
 @pytest.mark.parametrize("system", [SYSTEM, "--system-prompt=w5 w6"])
 def test_with_a_cached_prefix_a_gradient_has_the_same_bits_in_any_company(tmp_path, family, system):
@@ -355,6 +365,7 @@ def test_with_a_cached_prefix_a_gradient_has_the_same_bits_in_any_company(tmp_pa
     assert set(alone) < set(add(trainer, [odd, *records]).list_bits())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_cached", [False, True])
 def test_only_cache_prefix_leaves_out_the_gradient_through_the_prefix(tmp_path, is_cached):
     trainer = a_trainer(tmp_path / "1", "llama", SFT, [SYSTEM, *["--cache-prefix"] * is_cached])

@@ -26,7 +26,7 @@ from tests.support.recipes import classifier
 from tests.support.recipes.classifier import LABELS, ClassifierSite
 from tests.support.recipes.sft import TEMPLATE, Site, a_tokenizer, limit_memory
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.promise]
 
 MAX_LENGTH = 40
 WORKLOAD = WorkloadStatus(key=None, name="north", created_at=None)

@@ -13,7 +13,7 @@ from fedtrain.errors import ContractError
 from fedtrain.recipes.data import DataOptions
 from tests.support.recipes.records import decode, load, make_tokenizer, prepare
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.promise]
 
 PRIVATE = {"private": True, "one_record_per_patient": True}
 OTHERS = [("Größe", "a"), ('„Spaß“, "so"\nsagt sie', "b"), ("cough", "c")]

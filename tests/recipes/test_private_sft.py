@@ -73,6 +73,7 @@ def read_scratch(site, name):
     return file.read_text()
 
 
+@pytest.mark.promise
 def test_a_patient_with_many_records_moves_a_step_by_at_most_the_clipping_norm(site):
     without = measure(site, ORDINARY, 1)
     spelled = [
@@ -85,6 +86,7 @@ def test_a_patient_with_many_records_moves_a_step_by_at_most_the_clipping_norm(s
     assert (wrongly - without).norm() == pytest.approx(len(ODD) * CLIP, rel=1e-4)
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 def test_the_bound_holds_with_two_ranks(site, tmp_path):
     sums = []
@@ -96,6 +98,7 @@ def test_the_bound_holds_with_two_ranks(site, tmp_path):
     torch.testing.assert_close(sums[0], measure(site, ORDINARY, 3))
 
 
+@pytest.mark.promise
 def test_with_a_frozen_a_the_steps_train_only_b(tmp_path, monkeypatch):
     site, adapters = Site(tmp_path, monkeypatch), {"aggregation": "FrozenA", "rank": 8}
     write(site, ORDINARY)
@@ -110,6 +113,7 @@ def test_with_a_frozen_a_the_steps_train_only_b(tmp_path, monkeypatch):
         assert {name.split(".")[-2] for name in update.tensors} == {"lora_B"}
 
 
+@pytest.mark.promise
 def test_one_schedule_spans_the_rounds_and_nothing_exact_leaves(site, capfd):
     write(site, ORDINARY + [{"id": "x", "prompt": "w5", "completion": ""}] * 57)
     options = {"epochs": 0.3, "schedule": "Linear", "warmup": 0.3, "gradientCheckpointing": True}
@@ -132,6 +136,7 @@ def test_one_schedule_spans_the_rounds_and_nothing_exact_leaves(site, capfd):
     assert all(1 < line["loss"] < 10 for line in lines)
 
 
+@pytest.mark.promise
 def test_the_place_of_an_unreadable_header_stays_on_the_scratch(site):
     (site.data / "train.smith.csv").write_text("id,id,prompt,completion\n")
     with pytest.raises(DataError, match=r"data\.log") as raised:
@@ -141,11 +146,13 @@ def test_the_place_of_an_unreadable_header_stays_on_the_scratch(site):
     assert f"{raised.value.reason}: train.smith.csv, line 1" in read_scratch(site, "data.log")
 
 
+@pytest.mark.promise
 def test_a_budget_needs_patients_or_the_statement(site):
     with pytest.raises(ContractError, match="oneRecordPerPatient"):
         site.run(a_task(site))
 
 
+@pytest.mark.promise
 def test_a_record_that_cannot_fit_fails_the_round_before_any_is_read(site):
     (site.data / "train.jsonl").unlink()
     limit_memory(site.patch, lambda ids: ids.shape[1] >= 90)
@@ -155,6 +162,7 @@ def test_a_record_that_cannot_fit_fails_the_round_before_any_is_read(site):
     assert ledger.read(site.federation.scratch).is_new
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 def test_the_agent_gets_the_counts_of_each_task_from_all_ranks(site, tmp_path):
     failing = [{"id": f"x{n}", "prompt": "w30 w30", "completion": "w22"} for n in range(2)]
@@ -184,6 +192,7 @@ def test_the_agent_gets_the_counts_of_each_task_from_all_ranks(site, tmp_path):
     assert math.isfinite(json.loads(read_scratch(site, "evaluations.jsonl"))["metrics"]["loss"])
 
 
+@pytest.mark.promise
 def test_tokens_are_in_the_trainings_folder_and_those_of_earlier_versions_go(site):
     old = site.federation.scratch / "tokens"
     idle, building, foreign = (
@@ -199,6 +208,7 @@ def test_tokens_are_in_the_trainings_folder_and_those_of_earlier_versions_go(sit
     assert {file.parents[2] for file in site.federation.scratch.rglob("*.values")} == {home}
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("limit", [BUDGET, None])
 def test_a_check_learns_how_many_people_the_column_patient_has(site, limit):
     rows = [{"patient": n % 20, "prompt": "w5", "completion": "w6"} for n in range(600)]
@@ -213,6 +223,7 @@ def test_a_check_learns_how_many_people_the_column_patient_has(site, limit):
     assert re.findall(r"skipped \d+", notes)[0] == "skipped 1"
 
 
+@pytest.mark.promise
 def test_an_evaluator_needs_no_training_files(site):
     (site.data / "train.jsonl").unlink()
     task = site.exchange.evaluate()
@@ -220,6 +231,7 @@ def test_an_evaluator_needs_no_training_files(site):
     assert site.exchange.receipt(task).samples == 3
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("parameter", "field"),
     [({"seconds": 5}, "duration"), ({"packing": True}, "packing"), ({"fsdp": True}, "fsdp")],

@@ -116,6 +116,7 @@ def test_a_few_unusable_records_are_skipped_and_counted(tmp_path, capsys):
         load(tmp_path, "a.jsonl", GOOD * 60 + "SECRET\n" * 6)
 
 
+@pytest.mark.promise
 def test_held_out_patients_stay_whole_and_the_same_when_the_file_grows(tmp_path):
     def split(count):
         rows = "id,note\n" + "".join(f"{n % 40},{n % 40} {n}\n" for n in range(count))
@@ -206,6 +207,7 @@ def test_an_empty_last_column_does_not_hide_a_separator_without_quotes(tmp_path)
     assert len(train) == 3, "a file may end its rows with a separator"
 
 
+@pytest.mark.promise
 def test_patients_are_held_out_whole_although_the_first_json_record_has_none(tmp_path):
     rows = [{"text": "x"}, *({"text": f"{n % 20} {n}", "patient": n % 20} for n in range(200))]
     sets = load(tmp_path, "a.jsonl", "\n".join(map(json.dumps, rows)), hold_out=0.3)

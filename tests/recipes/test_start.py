@@ -9,7 +9,7 @@ import pytest
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from tests.support.models.checkpoints import a_checkpoint
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 PROGRAM = """
 import runpy, sys

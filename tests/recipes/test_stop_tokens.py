@@ -188,6 +188,7 @@ def test_a_split_conversation_counts_once_and_is_right_only_as_a_whole(site, tmp
     assert (metrics["samples"], metrics["accuracy"]) == (2, 0.5)
 
 
+@pytest.mark.promise
 def test_with_a_budget_a_split_conversation_is_one_person_in_passes_of_the_rehearsed_size(site):
     save_base(site, template=read_template("qwen3"), untrained=[EOS])
     site.patch.setattr(budget, "draw_noise", lambda _: 0.0)

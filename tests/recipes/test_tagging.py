@@ -156,6 +156,7 @@ def test_all_windows_of_a_person_move_a_step_by_at_most_the_clipping_norm(site, 
     assert (sums[1] - sums[0]).norm() == pytest.approx(CLIP, rel=1e-4)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("name", "header", "record", "waits"),
     [

@@ -143,6 +143,7 @@ FILES = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("options", [{}, PRIVATE], ids=["plain", "budget"])
 @pytest.mark.parametrize("name", FILES)
 def test_every_format_gives_the_same_records(load, name, options):
@@ -238,6 +239,8 @@ MISTAKES = {
 }
 
 
+@pytest.mark.thorough
+@pytest.mark.promise
 @pytest.mark.parametrize("cause", MISTAKES)
 def test_a_mistake_is_named_without_quoting_the_file_and_never_fails_a_private_task(load, cause):
     with pytest.raises(DataError, match=cause) as raised:
@@ -256,6 +259,7 @@ PEOPLE = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", PEOPLE)
 def test_a_persons_sentences_stay_together(load, name):
     assert load(name, PEOPLE[name], private=True, **BY_ID) == ["a b", "c", "d"]
@@ -286,6 +290,7 @@ LETTERS = {
 UNNAMED = "-DOCSTART- O\n\n{0} O\n\n{0} O\nb O\n\n"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("columns", [{}, {"patient": "patient"}])
 @pytest.mark.parametrize("style", LETTERS)
 def test_a_comment_names_the_person_of_a_whole_document(load, style, columns):
@@ -336,6 +341,8 @@ UNUSED_IDS = [
 ]
 
 
+@pytest.mark.thorough
+@pytest.mark.promise
 @pytest.mark.parametrize(("name", "key", "content"), UNUSED_IDS, ids=range(len(UNUSED_IDS)))
 def test_only_the_owner_is_warned_of_an_unused_id(load, name, key, content):
     load(name, content, for_owner=True, **PRIVATE)
@@ -347,6 +354,7 @@ def test_only_the_owner_is_warned_of_an_unused_id(load, name, key, content):
     assert not any(key in line or "person's ID" in line for line in load.log)
 
 
+@pytest.mark.promise
 def test_the_owner_is_warned_that_documents_count_as_people_whatever_their_comments(load):
     load("a.conll", letters("patient_age"), for_owner=True, **PRIVATE)
     assert 'columns used: tokens, tags; not used: "patient_age"' in load.log
@@ -363,6 +371,7 @@ def test_the_key_of_a_comment_can_be_the_person_column_even_if_some_ids_are_miss
     assert not list_warnings(load.log)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("separator", [",", "\t"], ids=["csv", "tsv"])
 @pytest.mark.parametrize("size", [200_000, 1_000_100])
 def test_with_a_budget_a_huge_token_affects_only_its_own_person(load, separator, size):
@@ -388,6 +397,7 @@ ODD = [
 ]
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("odd", ODD, ids=range(len(ODD)))
 def test_with_a_budget_no_sentence_changes_how_the_others_are_read(load, odd):
     read = functools.partial(load, "a.tsv", **PRIVATE)
@@ -398,6 +408,7 @@ def test_with_a_budget_no_sentence_changes_how_the_others_are_read(load, odd):
     assert len(set(load.people)) == len(found)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("odd", [*ODD, b"-DOCSTART-"], ids=range(len(ODD) + 1))
 def test_with_a_budget_no_document_changes_how_the_others_are_read(load, odd):
     other = f"-DOCSTART-\tO\n\n{conll()}".encode()

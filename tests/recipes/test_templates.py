@@ -21,6 +21,7 @@ from tests.support.recipes.templates import (
     list_answers,
     read_template,
 )
+from tests.support.tiers import some
 
 pytestmark = pytest.mark.thorough
 
@@ -80,7 +81,7 @@ def test_trl_ships_the_templates_of_the_common_families():
         assert any(name.startswith(family) for name in NAMES)
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", some(NAMES, of=4))
 def test_each_answer_follows_its_generation_prompt_and_ends_with_a_stop_token(name):
     tokenizer, stop = use_template(name)
     if re.fullmatch(FOR_IMAGES, name):

@@ -106,6 +106,7 @@ def test_a_model_that_would_be_trained_on_something_else_is_refused(tmp_path, ki
         load(tmp_path, base)
 
 
+@pytest.mark.promise
 def test_a_failed_check_lists_the_unknown_labels_for_the_owner(site):
     site.begin()
     site.write("train", [("w5", ["secret"])] * 3)
@@ -151,6 +152,7 @@ def test_a_head_can_be_sealed_and_training_leaves_its_center_alone(site):
     assert not site.update(task)[:32].any()  # `center` is the first tensor by name
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("words", [("--freeze-base", "--multi-label"), ("--lora",)])
 def test_with_a_budget_one_more_person_moves_a_step_by_at_most_the_clipping_norm(site, words):
     site.patch.setattr(budget, "draw_noise", lambda _: 4.0)

@@ -14,9 +14,8 @@ from sklearn.preprocessing import MultiLabelBinarizer
 from fedtrain.contract import RECIPE_FILE
 from tests.support.docs import ROOT
 from tests.support.recipes.classifier import an_encoder, make_rows, save_base, write_table
-from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 LABELS = [f"w{n}" for n in range(10, 87)]
 PREDICT = """
@@ -85,14 +84,13 @@ def predict(export, texts, multi_label):
 @pytest.mark.parametrize(
     ("recipe", "fields"),
     [
-        pytest.param({}, {}, id="all weights", marks=for_release),
+        pytest.param({}, {}, id="all weights"),
         pytest.param({"freezeBase": True, "multiLabel": True}, {}, id="frozen, several labels"),
-        pytest.param({"multiLabel": True}, {"adapters": {"rank": 8}}, id="lora", marks=for_release),
+        pytest.param({"multiLabel": True}, {"adapters": {"rank": 8}}, id="lora"),
         pytest.param(
             {"freezeBase": True},
             {"trainer": {"processesPerNode": 2}, "compression": {"codec": "Int8"}},
             id="frozen, two ranks, compressed",
-            marks=for_release,
         ),
     ],
 )
@@ -127,7 +125,6 @@ def test_the_scores_are_those_of_the_export_on_all_test_files(tmp_path, recipe, 
         assert "as in training" in fedtrain("export", *words, code=1)
 
 
-@for_release
 def test_in_the_example_the_hospitals_gain(tmp_path):
     prepare = [sys.executable, ROOT / "examples/02-lora-llm/prepare.py", tmp_path]
     subprocess.run(prepare, check=True, timeout=120)

@@ -107,6 +107,7 @@ def test_a_header_in_another_encoding_is_not_called_missing(read, given):
         read("chinese.csv", FILES["chinese.csv"].encode("gb18030"), **given)
 
 
+@pytest.mark.promise
 def test_with_a_budget_the_records_do_not_change_the_message_about_a_header(read):
     messages = set()
     for record in (CHINESE, "cough"):

@@ -14,11 +14,13 @@ import pytest
 from tests.support import selection
 from tests.support.kubectl import ROOT
 
-TARGETS = re.findall(r"for target in (.*);", (ROOT / ".ci/run").read_text())[0].split()
+TARGETS = re.findall(r"^run ([a-z-]+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
 KINDS = [
     {*need, *(mark for mark in others if mark)}
     for need in ([], ["gpu"], ["apiserver"], ["cluster"], ["apiserver", "cluster"])
-    for others in itertools.product(["", "thorough"], ["", "processes"], ["", "system"])
+    for others in itertools.product(
+        ["", "thorough"], ["", "processes"], ["", "system"], ["", "smoke"]
+    )
 ]
 """The marks that a test may have, apart from `release`."""
 
@@ -46,15 +48,12 @@ def is_selected(step: list[str], folder: str, file: Path, marks: set[str]) -> bo
         folder in folders
         and f"--ignore={folder}" not in step
         and not selection.is_left_out(file, expression)
-        and eval(expression, {mark: mark in marks for mark in (*selection.MARKS, "release")})
+        and selection.is_selected(expression, marks)
     )
 
 
-@pytest.mark.parametrize(
-    ("folder", "slower"),
-    [("tests/rounds", "test"), ("tests/hub", "test-slow"), ("tests/sites", "test-slow")],
-)
-def test_the_tiers_add_up_to_all_tests(folder: str, slower: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("folder", ["tests/rounds", "tests/hub"])
+def test_the_tiers_add_up_to_all_tests(folder: str, tmp_path: Path) -> None:
     tiers = {target: list_steps(target) for target in TARGETS}
     release = list_steps("test-release-tests", "test-release-cluster")
     for number, marks in enumerate([*KINDS, *(kind | {"release"} for kind in KINDS)]):
@@ -64,8 +63,8 @@ def test_the_tiers_add_up_to_all_tests(folder: str, slower: str, tmp_path: Path)
         if "release" in marks:
             assert runs == [], marks
             assert any(is_selected(step, folder, file, marks) for step in release), marks
-        elif marks <= {"thorough", "processes"}:
-            assert runs == [slower if marks else "test"], marks
+        elif marks <= {"thorough", "processes", "smoke"}:
+            assert runs == ["test-slow" if marks and "smoke" not in marks else "test"], marks
         else:
             assert runs == ["test-cluster"], marks
 
@@ -79,6 +78,25 @@ def test_make_test_installs_no_tools() -> None:
 def test_every_step_of_continuous_integration_is_strict_about_skips() -> None:
     steps = list_steps("CI=true", *TARGETS, "test-release")
     assert {"--strict-skips" in step for step in steps} == {True}
+
+
+def test_every_step_of_the_release_tests_resumes_and_starts_real_interpreters() -> None:
+    for step in list_steps("test-release"):
+        assert "--fork" not in step
+        assert any(word.startswith("--resume=") for word in step)
+
+
+@pytest.mark.parametrize("failing", ["", *TARGETS])
+@pytest.mark.linux
+def test_continuous_integration_runs_every_part_and_fails_if_one_does(failing, tmp_path) -> None:
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    (tmp_path / "Makefile").write_text(f"{' '.join(TARGETS)}:\n\t@test $@ != '{failing}'\n")
+    ended = subprocess.run(
+        [tmp_path / ".ci/run"], env={"PATH": os.environ["PATH"]}, capture_output=True, text=True
+    )
+    results = dict(re.findall(r"^== make (.*): (\w+)", ended.stdout, re.MULTILINE))
+    assert results == {target: "FAILED" if target == failing else "passed" for target in TARGETS}
+    assert ended.returncode == bool(failing)
 
 
 def run_pytest(folder: Path, *options: str, **modules: str) -> str:
@@ -120,6 +138,53 @@ def test_a_fixture_adds_its_mark_and_a_hidden_mark_is_refused(tmp_path: Path) ->
     said = run_pytest(tmp_path, "-m", "not system", test_a="def test(promtool): 0", test_b=hidden)
     assert "1 deselected, 1 error" in said
     assert "`-m apiserver` would miss test_hidden" in said
+
+
+PROMISES = """
+pytestmark = pytest.mark.promise
+
+@pytest.mark.parametrize("n", [1, pytest.param(2, marks=pytest.mark.release)])
+def test_sampled(n): pass
+"""
+
+
+@pytest.mark.processes
+def test_a_promise_cannot_leave_continuous_integration(tmp_path: Path) -> None:
+    moved = "@pytest.mark.promise\n@pytest.mark.release\ndef test_moved(): pass"
+    whole = "pytestmark = pytest.mark.release\n@pytest.mark.promise\ndef test_whole(): pass"
+    said = run_pytest(tmp_path, "-m", "not release", test_a=PROMISES, test_b=moved, test_c=whole)
+    assert "1 passed, 1 deselected, 2 errors" in said
+    assert "test_moved tests a promise" in said
+    assert "test_whole tests a promise" in said
+
+
+INTERRUPTED = """
+import os
+def test_first(): pass
+def test_second():
+    if "INTERRUPT" in os.environ: os._exit(1)
+"""
+
+
+@pytest.mark.processes
+def test_release_tests_print_a_failure_at_once_and_resume(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / ".gitignore").write_text("__pycache__\n.*_cache\n.hypothesis\n")
+    commit = ["-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-mFirst"]
+    for words in (["init"], ["add", "."], commit):
+        subprocess.run(["git", *words], cwd=tmp_path, check=True, capture_output=True)
+    passing, failing = "def test(): pass", "def test(): assert 6 * 7 == 41"
+
+    def run(test_a: str = passing) -> str:
+        modules = {"test_a": test_a, "test_b": failing, "test_c": INTERRUPTED}
+        return run_pytest(tmp_path, "--resume=.pytest_cache/passed", **modules)
+
+    with monkeypatch.context() as patch:
+        patch.setenv("INTERRUPT", "1")
+        assert "assert (6 * 7) == 41" in run()
+    said = run()
+    assert "1 failed, 2 passed" in said
+    assert "PASSED test_a.py" not in said
+    assert "1 failed, 3 passed" in run(test_a=f"{passing}  # changed")
 
 
 SIGNALS = """

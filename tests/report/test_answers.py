@@ -208,6 +208,7 @@ def test_a_sealed_training_names_its_key_holders(holders: Sequence[str], trust: 
     assert "0 B" not in page.render(training, [unmeasured])
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("privacy", "consequence"),
     [("none", "as a whole has no guarantee"), ("at most epsilon 2", "the epsilons add up")],
@@ -262,6 +263,7 @@ def test_key_holders_that_the_coordinator_hosts_are_pointed_out(holders, hosted,
     assert ("its administrators could read" in read_card("privacy", training)) == is_warned
 
 
+@pytest.mark.promise
 def test_the_budget_does_not_pass_for_covering_the_evaluator() -> None:
     spec = AT_SITES | {"privacy": BUDGET, "evaluation": {"evaluator": {"name": "judge"}}}
     assert "nor the evaluator's scores" in read_card("privacy", a_training(spec=spec))

@@ -47,6 +47,7 @@ def with_budget(budget_attempts, **changes):
     return cluster
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 @pytest.mark.parametrize("holders", [2, 3])
 @pytest.mark.parametrize("reason", ["SetChanged", "TasksDiffer"])
@@ -64,6 +65,7 @@ def test_the_next_round_starts_from_the_same_model(make, holders, reason):
     assert end.message == "2 rounds published, 1 abandoned"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 def test_a_refused_set_blocks_the_training_until_the_user_allows_that_round(make):
     cluster = abandon(make(**strictly_sealed(rounds=9)), 2)
@@ -80,6 +82,7 @@ def test_a_refused_set_blocks_the_training_until_the_user_allows_that_round(make
     assert (end.phase, end.abandoned_rounds) == ("Succeeded", [2, 3, 4])
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("reason", ["SetChanged", "TasksDiffer", "TooFewUpdates", "SetInvalid"])
 def test_no_refusal_spends_a_second_round_of_a_budget(reason):
     cluster = abandon(with_budget(9, holders=2, rounds=9, allowAbandonedUntil=None), 1, reason)
@@ -172,12 +175,14 @@ def test_a_suspended_training_starts_no_round_after_an_abandoned_one():
     assert cluster.edit_spec(suspend=False).run_to_end().training.status.progress == "2/3"
 
 
+@pytest.mark.promise
 def test_the_updates_of_an_abandoned_round_have_spent_privacy_budget():
     cluster = abandon(with_budget(3), 1)
     assert set(cluster.round(2).spec.epsilon.values()) == {1.0}
     assert cluster.training.status.epsilon == "1.00 / 3"
 
 
+@pytest.mark.promise
 def test_an_abandoned_round_knows_an_epsilon_whose_message_was_lost():
     cluster = with_budget(3).in_round(1)
     cluster.succeed(cluster.task("west"), silent=True)
@@ -187,6 +192,7 @@ def test_an_abandoned_round_knows_an_epsilon_whose_message_was_lost():
     assert cluster.settle().training.status.epsilon == "1.50 / 3"
 
 
+@pytest.mark.promise
 def test_a_budget_that_ends_after_an_abandoned_round_leaves_the_model_before_it():
     evaluation = {"evaluator": {"name": "registry"}, "every": 5}
     status = abandon(with_budget(2, evaluation=evaluation), 2).run_to_end().training.status
@@ -195,11 +201,13 @@ def test_a_budget_that_ends_after_an_abandoned_round_leaves_the_model_before_it(
     assert "the model of round 1 is the result" in status.message
 
 
+@pytest.mark.promise
 def test_a_budget_that_only_abandoned_rounds_have_spent_fails_the_training():
     status = abandon(with_budget(1), 1).run_to_end().training.status
     assert (status.phase, status.reason) == ("Failed", "BudgetSpent")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 @pytest.mark.parametrize("rounds", [2, 3])
 def test_a_kill_at_any_write_leads_to_the_same_end(make, rounds):

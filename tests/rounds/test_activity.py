@@ -2,6 +2,8 @@
 
 from datetime import timedelta
 
+import pytest
+
 from fedoperator.api.activity import MAX_TASKS
 from fedoperator.rounds import activity
 from fedtrain.contract import ProgressRecord, Role, Stage
@@ -59,6 +61,7 @@ def test_the_deadline_limits_the_end():
     assert count_seconds(cluster, build(cluster, north=50, south=300).round_ends_at) == 120
 
 
+@pytest.mark.promise
 def test_with_a_budget_no_record_counts_and_finished_rounds_give_the_end():
     cluster = running(privacy=BUDGET)
     cluster.advance_time(seconds=200)

@@ -64,6 +64,7 @@ def test_the_base_model_is_fetched_at_the_earlier_commit(aggregation):
     assert find_workload(cluster, ContinueTask).task.base_model == base.digest
 
 
+@pytest.mark.promise
 def test_the_earlier_budget_is_recorded_and_sealing_may_begin_later():
     scratches = [{"name": name, "scratch": {"claimName": name}} for name in ("north", "south")]
     earlier = finish(participants=scratches, privacy={"budget": {"epsilon": 3, "delta": 1e-5}})

@@ -21,7 +21,7 @@ from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_spec
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.release]
 
 STEPS = 60
 FAILURES = [Failure.FREE, Failure.COUNTED, Failure.COUNTED, Failure.DATA, Failure.CONTRACT]

@@ -66,6 +66,7 @@ def test_the_spec_may_name_who_evaluates(evaluation, name):
     assert cluster.training.status.message.startswith(f"{name} evaluated")
 
 
+@pytest.mark.promise
 def test_no_task_carries_zero_rounds_and_a_budget_keeps_the_scores_at_the_participants():
     recipe = {"name": "SFT", "data": DATA}
     cluster = with_a_budget(a_cluster(rounds=0, recipe=recipe, model=BASE)).run_to_end()

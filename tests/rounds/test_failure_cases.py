@@ -33,6 +33,7 @@ def at(role: Role) -> SimulatedCluster:
     raise AssertionError(f"nothing of role {role} ever runs")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("role", [role for role in Role if role is not Role.AGGREGATE])
 def test_suspend_deletes_running_jobs_in_every_phase_and_costs_no_retry(role):
     cluster = at(role)

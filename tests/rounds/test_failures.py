@@ -346,6 +346,7 @@ def test_an_initial_model_whose_maker_cannot_start_is_made_by_who_is_put_first_i
     assert cluster.run_to_end().training.status.phase == "Succeeded"
 
 
+@pytest.mark.thorough
 def test_a_weekend_of_failures_leaves_no_more_than_the_last_attempts():
     cluster = a_cluster().in_round(1).succeed_all(Role.TRAIN)
     for _ in range(60):

@@ -68,6 +68,7 @@ def test_an_evaluator_does_not_weigh_more_than_the_cap():
     assert cluster.training.status.metrics["accuracy"] == pytest.approx(0.4)
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_the_record_of_a_thousand_talkative_participants_fits_into_etcd():
     names = [{"name": f"participant-with-quite-a-long-name-{n:04d}"} for n in range(1000)]

@@ -25,6 +25,7 @@ def fail(
     return key
 
 
+@pytest.mark.thorough
 @both_kinds
 def test_only_the_last_failure_of_each_participant_outlasts_the_training(make):
     cluster = make(rounds=9, retries=0)
@@ -35,6 +36,7 @@ def test_only_the_last_failure_of_each_participant_outlasts_the_training(make):
     assert failed_jobs(cluster.settle()) == last
 
 
+@pytest.mark.thorough
 @both_kinds
 def test_an_eviction_does_not_displace_a_failure_that_has_a_log(make):
     cluster = make(rounds=9, retries=0)

@@ -53,6 +53,7 @@ def count_starts(cluster: SiteCluster, role: Role = Role.TRAIN) -> int:
     return sum(key.role is role and key.participant == "north" for key, _ in cluster.starts)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("on_miss", ["Retry", "Fail"])
 @pytest.mark.parametrize("minutes", [2, 10])
 @pytest.mark.parametrize("down", OUTAGES)
@@ -93,6 +94,7 @@ def test_the_only_evaluation_survives_an_outage(start, down):
     assert wait(cluster, 4) == "Succeeded"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("down", OUTAGES)
 def test_an_opening_that_nobody_else_can_make_survives_an_outage(start, down):
     spec = sealed(3, holders=2)
@@ -102,6 +104,7 @@ def test_an_opening_that_nobody_else_can_make_survives_an_outage(start, down):
     assert count_starts(cluster, Role.OPEN) == 1
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("on_miss", ["Retry", "Fail"])
 @pytest.mark.parametrize("down", ["agent north", "line north", "consent north"])
 def test_others_are_invited_in_place_of_a_site_that_does_not_start(start, down, on_miss):
@@ -119,6 +122,7 @@ def test_a_training_that_should_fail_does_so_after_ten_deadlines_without_its_sit
     assert wait(cluster, 3, "agent north") == "Failed"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("has_started", [False, True])
 @pytest.mark.parametrize(("rounds", "role"), [(1, Role.TRAIN), (0, Role.EVALUATE)])
 def test_waiting_for_consent_never_fails_a_training(start, rounds, role, has_started):
@@ -132,6 +136,7 @@ def test_waiting_for_consent_never_fails_a_training(start, rounds, role, has_sta
     assert wait(cluster, 4) == "Succeeded"
 
 
+@pytest.mark.release
 def test_random_histories_end_without_training_a_finished_task_again():
     counts = sum((History(seed, checks_stability=True).run() for seed in range(40)), Counter())
     assert counts["late while the round could go on"] > 0

@@ -24,6 +24,7 @@ def a_private_cluster(
     return with_a_budget(a_cluster(participants, **changes), budget_attempts)
 
 
+@pytest.mark.promise
 def test_the_tasks_of_participants_have_the_budget_and_an_evaluator_has_none() -> None:
     cluster = a_private_cluster(rounds=1, **EVALUATOR).run_to_end()
     budgets = {i.role: w.task.budget for i, w in cluster.workloads.items() if i.role in ROLES}
@@ -31,6 +32,7 @@ def test_the_tasks_of_participants_have_the_budget_and_an_evaluator_has_none() -
     assert budgets == {Role.INIT: budget, Role.TRAIN: budget, Role.EVALUATE: None}
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("by", ["Participants", "north"])
 def test_participants_evaluate_with_the_budget_and_the_status_takes_no_numbers(by: str) -> None:
     cluster = a_private_cluster(
@@ -51,6 +53,7 @@ def test_a_budget_works_with_fedprox_and_a_kept_optimizer_state() -> None:
     assert (task.proximal, task.optimizer_state, task.budget["epsilon"]) == (0.1, "Keep", 3)
 
 
+@pytest.mark.promise
 def test_the_status_shows_the_largest_epsilon_and_nothing_that_patients_decide() -> None:
     cluster = a_private_cluster(budget_attempts=4).in_round(1)
     assert cluster.training.status.epsilon == ""
@@ -64,6 +67,7 @@ def test_the_status_shows_the_largest_epsilon_and_nothing_that_patients_decide()
     assert cluster.round().spec.epsilon == dict.fromkeys(("east", "north", "south"), 1.5)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("false", [1e9, -1, 0, float("nan"), "3", True, None])
 def test_a_false_epsilon_is_not_believed(false: object) -> None:
     cluster = a_private_cluster().in_round(1)
@@ -81,6 +85,7 @@ def test_without_a_budget_no_epsilon_is_shown() -> None:
     assert cluster.participant("north").metrics == {"loss": 1.0}
 
 
+@pytest.mark.promise
 def test_the_aggregation_reports_the_epsilon_of_a_lost_message() -> None:
     cluster = a_private_cluster().in_round(1)
     for identity in cluster.active_tasks(Role.TRAIN):
@@ -103,6 +108,7 @@ def north_without_budget(**changes: Any) -> SimulatedCluster:
     return cluster.settle()
 
 
+@pytest.mark.promise
 def test_a_participant_without_budget_is_at_no_fault_and_never_invited_again() -> None:
     cluster = north_without_budget(rounds=9, retries=0, quarantine={"after": 1})
     north = cluster.participant("north")

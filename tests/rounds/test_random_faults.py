@@ -263,6 +263,7 @@ def test_a_training_finishes_under_any_sequence_of_faults(
         assert_ended_well(cluster, seed)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 def test_without_rounds_nothing_is_trained_and_success_needs_one_evaluation(
     make: Callable[..., SimulatedCluster],
@@ -284,6 +285,7 @@ def test_without_rounds_nothing_is_trained_and_success_needs_one_evaluation(
     assert phases == {"Succeeded", "Failed"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 def test_random_faults_with_abandoned_rounds_finish_and_sum_only_equal_tasks(
     make: Callable[..., SimulatedCluster],
@@ -306,6 +308,7 @@ def test_random_faults_with_abandoned_rounds_finish_and_sum_only_equal_tasks(
     assert abandoned
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 def test_random_faults_with_shared_noise_end_within_the_rounds_of_the_budget(
     make: Callable[..., SimulatedCluster],

@@ -50,6 +50,7 @@ def total_row(cluster: SimulatedCluster) -> tuple[str, ...]:
     return [row[1:] for row in table.rows if row[0] == "macro_f1"][-1]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
 def test_every_total_comes_from_counts(make: Any) -> None:
     spec = {"evaluation": BASELINES, "personalization": {"fineTune": {}}}
@@ -122,6 +123,7 @@ def test_a_training_that_only_evaluates_waits_for_its_totals() -> None:
     assert (status.phase, status.metrics["macro_f1"]) == ("Succeeded", 0.9)
 
 
+@pytest.mark.promise
 def test_counts_are_ignored_with_a_privacy_budget() -> None:
     cluster = with_a_budget(counting(rounds=1), budget_attempts=9).run_to_end()
     assert [task.state for task in cluster.round(1).status.evaluation] == ["Reported"] * 3

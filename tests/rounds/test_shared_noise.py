@@ -23,6 +23,7 @@ def list_tasks(cluster: SimulatedCluster, *roles: Role) -> list[Any]:
     return [w.task for key, w in cluster.workloads.items() if key.role in roles]
 
 
+@pytest.mark.promise
 def test_every_task_with_the_budget_has_the_rate_and_no_bound() -> None:
     cluster = a_shared_cluster(privacy=PRIVACY | {"sampleRate": 0.1}, evaluation={}).run_to_end()
     assert cluster.training.status.reason == "AllRoundsDone"

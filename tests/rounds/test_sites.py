@@ -37,6 +37,7 @@ def test_the_end_of_a_training_with_resident_pods_leaves_a_site_no_job(pods):
     assert any(key.participant == "north" for key in cluster.jobs) == (pods == "PerRound")
 
 
+@pytest.mark.thorough
 def test_a_site_keeps_a_job_and_so_its_script_while_it_is_not_invited():
     training = a_training(pods="Resident", rounds=30, selection={"fraction": 0.5})
     cluster, longest = ResidentCluster(training=training), 0
@@ -132,6 +133,7 @@ def test_a_training_whose_sites_are_all_away_names_them_and_continues_when_enoug
     assert cluster.settle().training.status.phase == "Training"
 
 
+@pytest.mark.promise
 def test_a_site_without_privacy_budget_is_named_without_the_text_of_its_script():
     south = {"name": "south", "scratch": {"claimName": "south"}}
     training = a_training(

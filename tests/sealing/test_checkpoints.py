@@ -17,6 +17,8 @@ from fedtrain.contract import (
     update_folder,
 )
 
+pytestmark = pytest.mark.promise
+
 NAMES, SHAPES = ["north", "south", "west"], {"a": (8,)}
 
 

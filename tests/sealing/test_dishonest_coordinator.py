@@ -30,6 +30,8 @@ from fedtrain.sealing.key_holder import build_statement
 from fedtrain.sealing.keystreams import SEED_BYTES, Keystream
 from fedtrain.sealing.summed_updates import UpdateSet
 
+pytestmark = pytest.mark.promise
+
 NAMES, SIZE = ["north", "south", "east", "west"], 4096
 SHAPES = {"w": (SIZE,)}
 GIVEN = updates(NAMES, SHAPES)

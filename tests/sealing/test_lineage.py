@@ -86,6 +86,7 @@ def test_ten_rounds_lead_back_to_the_initial_model(trained, capsys):
     assert not (trained.root / "global/4").exists()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("file", "at"),
     [
@@ -149,6 +150,7 @@ def test_a_missing_manifest_is_not_taken_for_an_abandoned_round(trained):
     assert run_verify(trained) == 1
 
 
+@pytest.mark.thorough
 def test_abandoned_rounds_leave_gaps_in_the_lineage(federation):
     one = federation(NAMES, SHAPES, holders=2)
     for number in range(1, 8):
@@ -167,6 +169,7 @@ def test_abandoned_rounds_leave_gaps_in_the_lineage(federation):
     assert run_verify(one) == 0
 
 
+@pytest.mark.thorough
 def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, capsys):
     one = federation(NAMES, SHAPES, holders=2)
     one.run_round(updates(NAMES, SHAPES))

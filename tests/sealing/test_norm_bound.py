@@ -14,6 +14,7 @@ def norm(arrays):
     return float(np.linalg.norm(np.concatenate([array.reshape(-1) for array in arrays])))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("bound", [1e-3, 1.0, 1e6])
 def test_the_aggregator_reports_the_norm_of_the_opened_mean(federation, bound):
     one = federation(NAMES, SHAPES, holders=2, bound=bound)
@@ -28,6 +29,7 @@ def test_a_mean_that_was_rounded_away_has_the_norm_zero(federation):
     assert one.run_round(updates(NAMES, SHAPES)).result["meanNorm"] == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("bound", "warns"), [(1e-3, False), (1e4, False), (1e6, True), (1e9, True)]
 )

@@ -11,6 +11,8 @@ from fedtrain.errors import FedtrainError
 from fedtrain.files import publication
 from fedtrain.sealing import key_holder
 
+pytestmark = pytest.mark.promise
+
 NAMES, SHAPES = ["a", "b", "c", "d"], {"w": (4,)}
 
 
@@ -67,6 +69,7 @@ def let_rival_record_first(monkeypatch, rival) -> None:
     monkeypatch.setattr(os, "link", link_late)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("open_set", ["link"], indirect=True)
 @pytest.mark.parametrize(
     ("kind", "code"), [("fuse.gcsfuse", errno.ENOSYS), ("nfs", errno.ENOTSUP), (None, errno.EPERM)]
@@ -76,15 +79,18 @@ def test_no_set_is_opened_on_a_bucket_or_an_unknown_volume(open_set, mount, kind
     assert open_set(1) == "ScratchUnsupported"
 
 
+@pytest.mark.thorough
 def test_only_the_first_set_is_opened_again(open_set):
     assert [open_set(n) for n in (1, 2, 1)] == [None, "SetChanged", None]
 
 
+@pytest.mark.thorough
 def test_of_two_pods_with_different_sets_only_one_opens(open_set, monkeypatch):
     let_rival_record_first(monkeypatch, lambda _: open_set(2))
     assert [open_set(n) for n in (1, 1, 2)] == ["SetChanged", "SetChanged", None]
 
 
+@pytest.mark.thorough
 def test_the_file_of_an_older_pod_is_never_replaced(open_set, monkeypatch):
     let_rival_record_first(monkeypatch, lambda record: record.write_text("sha256:another"))
     assert open_set(1) in ("ScratchFailed", "SetChanged")  # a folder cannot replace a file

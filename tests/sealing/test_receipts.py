@@ -26,6 +26,8 @@ from fedtrain.files.schema import Schema
 from fedtrain.participant import seeds
 from fedtrain.sealing.summed_updates import UpdateSet
 
+pytestmark = pytest.mark.promise
+
 NAMES, SHAPES = ["north", "south", "west"], {"w": (8,)}
 
 

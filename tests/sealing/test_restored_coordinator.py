@@ -58,6 +58,7 @@ def prepare(folder, **changes):
     return "run", "federation.yaml", "--out=out", *(f"--secret={n}={n}" for n in NAMES)
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("pods", ["Resident", pytest.param("PerRound", marks=pytest.mark.release)])
 def test_a_restored_coordinator_abandons_the_round_that_was_opened_since_its_backup(tmp_path, pods):
     run, out, backup = prepare(tmp_path, rounds=3, pods=pods), tmp_path / "out", tmp_path / "backup"
@@ -162,6 +163,7 @@ def test_key_holders_at_sites_tell_a_restored_coordinator_that_the_set_has_chang
     assert found["rounds"][2]["status"]["abandoned"]["reason"] == "SetChanged"
 
 
+@pytest.mark.release
 def test_the_coordinator_is_told_of_a_bound_so_wide_that_rounding_matters(tmp_path):
     code, said = ended(tmp_path, *prepare(tmp_path, rounds=1, strategy={"normBound": 1e7}))
     assert code == 0, said

@@ -59,6 +59,7 @@ def training(request, tmp_path):
     return tmp_path
 
 
+@pytest.mark.promise
 def test_hospitals_here_and_at_sites_seal_updates_and_open_the_sum(training):
     port, agents = local_commands.free_port(), []
     run = ("run", "federation.yaml", "--out", "out", f"--secret=own={HERE}.identity")

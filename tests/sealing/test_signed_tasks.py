@@ -24,6 +24,8 @@ from fedtrain.identity.roster import Roster
 from fedtrain.identity.statements import digest_task
 from tests.support.rounds.simulator import a_cluster, sealed
 
+pytestmark = pytest.mark.promise
+
 NAMES, SHAPES = ["north", "south", "west"], {"a": (8,), "b": (8,)}
 GIVEN = updates(NAMES, SHAPES)
 TASK = ParticipantTask(

@@ -34,6 +34,7 @@ def mean(given, names, tensor, parties):
     return total * (BOUND * parties / fixed_point.ONE / len(names))
 
 
+@pytest.mark.promise
 def test_the_sum_is_exact_although_two_fail_and_a_key_holder_is_missing(federation):
     one, given = federation(NAMES, SHAPES), updates(NAMES, SHAPES)
     there = [name for name in NAMES if name not in NAMES[7:9]]
@@ -56,6 +57,7 @@ def test_the_sum_is_exact_although_two_fail_and_a_key_holder_is_missing(federati
         np.testing.assert_allclose(found, exact.astype(np.float32), rtol=2e-7, atol=0)
 
 
+@pytest.mark.promise
 def test_two_key_holders_open_the_exact_sum(federation):
     one, given = federation(NAMES[:5], SHAPES, holders=2), updates(NAMES[1:5], SHAPES)
     one.run_round(given)  # the first key holder sends no update, but it opens
@@ -79,6 +81,7 @@ def test_a_hundred_participants(federation):
     np.testing.assert_allclose(one.tensor("w"), exact, rtol=2e-7, atol=0)
 
 
+@pytest.mark.promise
 def test_the_exchange_and_one_key_holder_see_only_noise(federation):
     names, shapes = NAMES[:3], {"w": (200_000,)}
     one, given = federation(names, shapes), updates(names, shapes)
@@ -100,6 +103,7 @@ def test_the_exchange_and_one_key_holder_see_only_noise(federation):
         assert abs(found) < 5 / np.sqrt(hidden.size)
 
 
+@pytest.mark.promise
 def test_a_key_holder_opens_one_set_of_a_round(federation):
     one, given = federation(NAMES[:5], SHAPES), updates(NAMES[:5], SHAPES)
     for name in NAMES[:5]:
@@ -113,6 +117,7 @@ def test_a_key_holder_opens_one_set_of_a_round(federation):
     assert refused.value.reason == "SetChanged"
 
 
+@pytest.mark.promise
 def test_key_holders_keep_to_the_minimum_of_their_roster(federation):
     one, given = federation(NAMES[:4], SHAPES, holders=2, minimum=4), updates(NAMES[:3], SHAPES)
     with pytest.raises(ContractError) as refused:
@@ -120,6 +125,7 @@ def test_key_holders_keep_to_the_minimum_of_their_roster(federation):
     assert refused.value.reason == "TooFewUpdates"
 
 
+@pytest.mark.promise
 def test_a_key_holder_opens_no_set_of_two(federation):
     one, given = federation(NAMES[:4], SHAPES), updates(NAMES[:4], SHAPES)
     for name in NAMES[:2]:
@@ -131,6 +137,7 @@ def test_a_key_holder_opens_no_set_of_two(federation):
         one.open(NAMES[0], NAMES[1:3])
 
 
+@pytest.mark.promise
 def test_an_unclipped_update_is_noticed_and_changes_nothing(federation, monkeypatch):
     one, given = federation(NAMES[:4], SHAPES), updates(NAMES[:4], SHAPES)
     for name in NAMES[:3]:
@@ -148,6 +155,7 @@ def test_an_unclipped_update_is_noticed_and_changes_nothing(federation, monkeypa
     assert not one.tensor("b").any()
 
 
+@pytest.mark.promise
 def test_a_roster_that_does_not_fit_the_training_is_refused_before_the_training(federation):
     one = federation(NAMES[:4], SHAPES)
     identity = one.identities[NAMES[0]]
@@ -161,6 +169,7 @@ def test_a_roster_that_does_not_fit_the_training_is_refused_before_the_training(
         identity.check_sealing(None)
 
 
+@pytest.mark.promise
 def test_an_update_with_unreadable_seeds_is_named_before_the_set_is_remembered(federation):
     one, given = federation(NAMES[:4], SHAPES), updates(NAMES[:4], SHAPES)
     for name in NAMES[:4]:

@@ -21,6 +21,8 @@ from fedtrain.privacy import accounting, shares
 from tests.support.docs import ROOT
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 RELEASED = ROOT / "tests/sites/released_consents/216ec15e"
 NAME = "digits.hospital-a"
 BUDGET = {"epsilon": 3.0, "delta": 1e-5, "rounds": 60}

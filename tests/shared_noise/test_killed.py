@@ -25,7 +25,7 @@ from tests.support.sites.ledger_site import LedgerSite
 from tests.support.sites.offers import an_offer
 from tests.support.tiers import some
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 KILLED, DELTA = 9, 1e-5
 OPENED = [("north", 1), ("south", 1)]

@@ -13,6 +13,8 @@ from fedtrain.privacy.budget import AttemptBudget, SharedBudget
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.privacy.shared_budget import BUDGET, RATE, SHARE, a_task, spend
 
+pytestmark = pytest.mark.promise
+
 DELTA, UID = 1e-5, a_task().uid
 
 

@@ -24,7 +24,7 @@ from fedtrain.errors import ContractError
 from fedtrain.privacy import ledger
 from tests.support.participant.exchange import Ended, Exchange, Federation
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 BUDGET = {"epsilon": 3.0, "delta": 1e-5, "rounds": 60}
 ROLES = (Role.ALONE, Role.PERSONALIZE)

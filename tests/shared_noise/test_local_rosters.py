@@ -10,6 +10,8 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.api.mistakes.shared_noise import PRIVACY, SHARED, a_document
 
+pytestmark = pytest.mark.promise
+
 NAMES = [one["name"] for one in SHARED["participants"]]
 
 

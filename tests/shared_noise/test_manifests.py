@@ -58,6 +58,7 @@ def test_ditto_is_refused():
     assert str(problem).startswith("spec.personalization")
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("change", "field"),
     [

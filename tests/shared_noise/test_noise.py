@@ -25,6 +25,8 @@ from tests.support.privacy import forks
 from tests.support.privacy.hospital import FORMS, classify, records, small_model
 from tests.support.privacy.sharing import GENEROUS, remove_noise, script
 
+pytestmark = pytest.mark.promise
+
 VALUES = 80_000
 """The variance of so many values has a relative error of 0.5%, so 4% is eight times that."""
 PEOPLE = 200

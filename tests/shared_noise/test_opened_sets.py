@@ -20,6 +20,8 @@ from fedtrain import contract
 from fedtrain.contract import Exit, Receipt, Role
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 
 @pytest.fixture
 def folder(tmp_path):

@@ -70,6 +70,7 @@ def run_locally(site, role, number=2, attempt=1, **parameters):
     return site.exchange.receipt(task)
 
 
+@pytest.mark.thorough
 def test_a_recipe_skips_the_records_that_the_private_training_skips(site):
     clean = run_locally(site, Role.ALONE)
     with (site.data / "train.jsonl").open("a") as file:
@@ -81,6 +82,7 @@ def test_a_recipe_skips_the_records_that_the_private_training_skips(site):
     assert raised.value.reason == "NoSamples"
 
 
+@pytest.mark.thorough
 def test_a_recipes_schedule_spans_the_rounds_that_it_trains_alone(site):
     short, long = (
         run_locally(site, Role.ALONE, attempt=rounds, rounds=rounds, schedule="Linear")

@@ -16,6 +16,8 @@ from fedtrain.sealing.summed_updates import Member, UpdateSet
 from tests.support.privacy.hospital import small_model
 from tests.support.privacy.sharing import SharingFederation, script
 
+pytestmark = pytest.mark.promise
+
 NAMES = ("north", "south", "west", "east")
 BUDGET = {"epsilon": 8.0, "delta": 1e-5, "rounds": 3}
 

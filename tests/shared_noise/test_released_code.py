@@ -31,7 +31,7 @@ from tests.support.sites.shared_noise import (
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 SHARED = {"budget": BUDGET, "shared_noise": {"rate": 0.5}}
 SEALED = SEALING | {"bound": 100.0}

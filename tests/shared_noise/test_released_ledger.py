@@ -16,7 +16,7 @@ from tests.support.privacy.ledger_entries import LINE
 from tests.support.privacy.shared_budget import a_task, spend
 from tests.support.releases import list_releases, unpack_release
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 ADDS_A_ROUND = """
 import sys

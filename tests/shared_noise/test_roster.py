@@ -10,6 +10,8 @@ from fedtrain.identity.__main__ import main
 from fedtrain.identity.credentials import ParticipantIdentity
 from fedtrain.identity.roster import Roster
 
+pytestmark = pytest.mark.promise
+
 NAMES = ["east", "middle", "north", "south", "west"]
 FILES = [f"{name}.pub" for name in NAMES]
 HOLDERS = "--holders=north,south"

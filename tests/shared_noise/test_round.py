@@ -16,6 +16,8 @@ from tests.support.privacy.hospital import FORMS, classify, records, small_model
 from tests.support.privacy.sharing import ADAM, GENEROUS, SharingFederation, remove_noise, script
 from tests.support.tiers import crossed, for_release
 
+pytestmark = pytest.mark.promise
+
 SPLITS = {"even": (10, 20), "uneven": (1, 4), "one site has all": (0, 0)}
 
 
@@ -26,6 +28,7 @@ def split(data, cuts):
     )
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("form", "kind"), crossed(FORMS, list(SPLITS)))
 def test_without_noise_rounds_are_fedadam_on_the_pooled_clipped_gradients(
     sharing, monkeypatch, form, kind

@@ -8,9 +8,8 @@ from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sealing_commands import ABOUT, ended
-from tests.support.tiers import for_release
 
-pytestmark = [pytest.mark.processes, for_release]
+pytestmark = [pytest.mark.processes, pytest.mark.promise, pytest.mark.smoke]
 NAMES = ("north", "south", "west")
 SCRIPT = """\
 import torch

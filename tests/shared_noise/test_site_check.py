@@ -17,7 +17,7 @@ from tests.support.tiers import for_release
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,8 @@ from tests.support.sites.ledger_site import LedgerSite
 from tests.support.sites.owner_page import read_text, write_file
 from tests.support.sites.privacy_limits import offer, privacy
 
+pytestmark = pytest.mark.promise
+
 PARTIES = ("north", "south", "east", "west", "annex")
 UID, DELTA = offer().task.uid, 1e-5
 

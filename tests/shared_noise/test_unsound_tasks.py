@@ -19,6 +19,8 @@ from fedtrain.privacy import ledger
 from tests.support.privacy.hospital import classify, records, small_model
 from tests.support.privacy.sharing import script
 
+pytestmark = pytest.mark.promise
+
 
 def refuse(federation, run, *, charged=False, **changes):
     """The reason for which north refuses, without sending anything."""
@@ -210,6 +212,7 @@ def test_a_key_holder_refuses_updates_that_do_not_add_up_to_the_noise(sharing, r
     assert ask_holder(federation, federation.names) == "TasksDiffer"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("number", [1, 1.0, True])
 def test_a_key_holder_opens_one_attempt_however_the_round_is_written(sharing, number):
     federation = sharing()

@@ -42,6 +42,7 @@ def ask(kubectl: Kubectl, home: list[str], name: str = NAME, **changes: Any) -> 
     return asked
 
 
+@pytest.mark.promise
 def test_the_owner_allows_with_a_claim_and_then_refuses(kubectl, home, monkeypatch, capsys):
     asked = ask(kubectl, home)
     assert main.main(["consent", NAME, *home, "--data=CT scans"]) == 1
@@ -109,6 +110,7 @@ def test_a_check_while_the_question_is_open_does_not_lose_the_answer(kubectl, ho
     assert kubectl.read("fedc", NAME, home[1])["spec"]["allow"]["image"] == asked["image"]
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("end", ["deleted", "over"])
 def test_an_update_removes_a_consent_that_is(kubectl, home, monkeypatch, end):
     ask(kubectl, home)

@@ -16,6 +16,8 @@ from fedoperator.sites.consent_check import Consent, build_request, find_violati
 from fedtrain.contract import Exit, ParticipantTask, Role
 from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 
 def test_a_request_is_covered_by_a_consent_with_the_same_fields() -> None:
     offer = an_offer()

@@ -18,7 +18,7 @@ from tests.support.sealing_commands import ABOUT, command
 from tests.support.sites.terminals import Terminal
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 PROMPT = "Allow? [y/N]"
 

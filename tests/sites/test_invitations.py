@@ -183,6 +183,7 @@ def test_the_route_limits_size_and_rate_and_a_flood_keeps_no_other_site_out(wait
     assert waiting.ask("north", waiting.invitations["north"].token, "join", "{}") == 400
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("commit", [LATEST, pytest.param(RELEASES[3], marks=pytest.mark.release)])
 def test_a_released_agent_seals_updates_with_invited_ones_of_which_one_was_killed(
     tmp_path, tmp_path_factory, capsys, commit

@@ -1,6 +1,6 @@
 """Gateway, agents and coordinator are killed at random, and all global models stay the same.
 
-`make test` kills the coordinator in tests/local/test_sites.py, the gateway in test_upload.py, and
+`.ci/run` kills the coordinator in tests/local/test_sites.py, the gateway in test_upload.py, and
 the agent in test_agent.py.
 """
 

@@ -19,6 +19,8 @@ from fedoperator.sites.audit import decisions
 from fedoperator.sites.recipe_command import find_person
 from tests.support.sites.offers import NOW
 
+pytestmark = pytest.mark.promise
+
 RELEASED = Path(__file__).with_name("released_consents")
 
 

@@ -19,6 +19,7 @@ from tests.support.sites.offers import NOW
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise
 def test_released_manifests_give_the_same_work_and_their_consents_cover_it(tmp_path):
     old = tmp_path / "released"
     code = unpack_release(LATEST, old, "examples", "tests")

@@ -144,6 +144,7 @@ def test_a_training_runs_to_its_end(agent: str, gateway: str, tmp_path: Path) ->
         np.testing.assert_array_equal(load_file(result / "model.safetensors")["w"], weights)
 
 
+@pytest.mark.release
 def test_a_released_gateway_gets_no_record_of_progress(tmp_path: Path, monkeypatch) -> None:
     released = unpack_release(LATEST, tmp_path / LATEST)
     monkeypatch.setattr("benchmarks.harness.coordinator.PATHS", released)

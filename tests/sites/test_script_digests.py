@@ -9,6 +9,8 @@ import pytest
 from fedoperator.sites import script_digests
 from fedoperator.sites.script_digests import ScriptScanner
 
+pytestmark = pytest.mark.promise
+
 
 def write(folder: Path, *names: str) -> None:
     for name in names:

@@ -77,6 +77,7 @@ def test_fedavgm_is_flowers_for_several_rounds(seed: int) -> None:
         assert np.allclose(model, flowers, rtol=1e-5, atol=1e-4)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_median_is_flowers(seed: int) -> None:
     deltas = updates(seed, 1 + seed)
@@ -84,6 +85,7 @@ def test_the_median_is_flowers(seed: int) -> None:
     assert np.allclose(reduce_by({"name": "Median"}, deltas), flowers, rtol=1e-6, atol=1e-7)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_trimmed_mean_is_flowers(seed: int) -> None:
     """Flower trims a share of the clients at each end, and rounds the number of trimmed clients

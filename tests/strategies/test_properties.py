@@ -29,6 +29,7 @@ NUMBERS = st.integers(11, 14)
 """Numbers of participants that are enough for every strategy in DOCUMENTS."""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "document",
     [d for d in DOCUMENTS if d["name"] != "Bulyan"] + [{"name": "Bulyan", "byzantine": 3}],
@@ -90,6 +91,7 @@ def test_the_fewest_participants_are_enough(document: Document, seed: int, more:
     assert np.all((low - 1e-5 <= result) & (result <= high + 1e-5))
 
 
+@pytest.mark.release
 @every_strategy
 @laws
 @given(

@@ -110,6 +110,7 @@ def test_an_earlier_error_that_the_script_survived_is_not_blamed():
     assert verdict.message.reason == "ScriptFailed"
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("report", [from_rank, from_log])
 @pytest.mark.parametrize("error", [FULL, FULL_IN_NCCL])
 def test_with_a_budget_a_full_gpu_has_no_size_and_the_reason_of_any_other_crash(report, error):

@@ -14,7 +14,7 @@ from fedtrain.supervisor import hang_detection
 from fedtrain.supervisor.hang_detection import describe_hang, find_hung_rank, find_stalled
 from fedtrain.supervisor.heartbeat import Beat, Heartbeat, read_beats, request_stacks
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
 SCRIPT = """\
 import os, time
@@ -113,11 +113,12 @@ def test_the_heartbeat_is_written_to_a_file_that_other_processes_read(
 ) -> None:
     monkeypatch.setenv("FEDTRAIN_OUTCOME", str(tmp_path / "outcome"))
     heart = Heartbeat(3)
+    before = time.monotonic()
     heart.beat(41, watched=True, saves=True)
     ((rank, last),) = read_beats(tmp_path / "outcome").items()
     assert (rank, last.steps, last.watched, last.saves) == (3, 41, True, True)
     assert last.pid == os.getpid()
-    assert 0 <= time.monotonic() - last.at < 5
+    assert before <= last.at <= time.monotonic()
     (where,) = request_stacks(tmp_path / "outcome", {3: last}).values()
     assert Path(__file__).name in where
     heart.close()
@@ -145,6 +146,7 @@ def test_a_hung_rank_is_named_with_the_line_it_is_at(started: Any) -> None:
     assert "fedtrain: rank 0 is at" in ended.log  # the log contains the stacks of all ranks
 
 
+@pytest.mark.release
 def test_a_stopped_process_is_named_though_it_cannot_answer(started: Any) -> None:
     running = started(SLEEP="600", **{HANG_ENV: "2"})
     running.wait_for("pid ")
@@ -156,6 +158,7 @@ def test_a_stopped_process_is_named_though_it_cannot_answer(started: Any) -> Non
     assert "it does not answer (state T (stopped))" in ended.message.message
 
 
+@pytest.mark.release
 def test_slow_work_before_the_first_step_or_within_the_timeout_is_no_hang(
     started: Any,
 ) -> None:

@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,7 @@ from fedtrain.errors import ExchangeError
 from tests.support.participant.exchange import Exchange
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
 FORGETFUL = """\
 import numpy as np
@@ -280,6 +279,7 @@ def torchrun(exchange: Any) -> list[str]:
     return [str(Path(sys.executable).with_name("torchrun")), str(script)]
 
 
+@pytest.mark.release
 @pytest.mark.linux
 def test_a_torchrun_of_one_process_is_that_process_without_an_agent(
     forked: Any, torchrun: list[str]
@@ -368,10 +368,13 @@ def test_several_nodes_keep_the_address_that_the_operator_gave() -> None:
 def test_a_name_that_never_resolves_is_waited_for_with_one_line(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    started = time.monotonic()
-    pause = threading.Event().wait
+    pauses = iter(range(2))  # a third pause fails the test
+
+    def pause(seconds: float) -> bool:
+        next(pauses)
+        return threading.Event().wait(seconds)
+
     assert not launch.wait_for_dns("pod-0.nowhere.invalid", pause, seconds=0.2)
-    assert time.monotonic() - started < 5
     assert capsys.readouterr().err.count("waiting up to") == 1
     assert launch.wait_for_dns("localhost", pause, seconds=0.2)
 

@@ -78,6 +78,7 @@ def test_a_task_does_not_need_its_port_or_its_folder(exchange, numpy_script, tmp
     assert exchange.run(numpy_script, exchange.train(attempt=2), env=missing).code == 0
 
 
+@pytest.mark.promise
 @pytest.mark.processes
 @pytest.mark.parametrize("role", [role for role in Role if role.traits.runs_script])
 def test_with_a_budget_tables_that_differ_in_one_person_give_the_same_record(

@@ -5,11 +5,12 @@ MLflow, so it imports only those that may have a selected test.
 """
 
 import functools
+import itertools
 import re
 from collections.abc import Collection
 from pathlib import Path
 
-MARKS = ("thorough", "processes", "system", "apiserver", "cluster", "gpu")
+MARKS = ("thorough", "processes", "system", "apiserver", "cluster", "gpu", "smoke", "promise")
 SYSTEM_FIXTURES = frozenset({"helm_program", "promtool", "reader"})
 """A test that uses one of these fixtures has the mark `system`."""
 
@@ -25,14 +26,36 @@ def find_visible_marks(file: Path) -> set[str]:
     return found
 
 
+def find_common_marks(file: Path) -> set[str]:
+    """Marks that all of a file's tests have."""
+    whole = re.search(r"^pytestmark = (.*)", file.read_text(), re.MULTILINE)
+    return set(re.findall(r"pytest\.mark\.(\w+)", whole[1])) if whole else set()
+
+
 def find_hidden_marks(file: Path, marks: Collection[str]) -> list[str]:
     """Those of a test's marks by which `-m` would not find it."""
     return [mark for mark in MARKS if mark in marks and mark not in find_visible_marks(file)]
 
 
+def is_selected(expression: str, marks: Collection[str]) -> bool:
+    """Whether the option `-m` selects a test with `marks`. Its syntax is a part of Python's."""
+    values = {name: name in marks for name in _list_names(expression)}
+    return not expression or eval(expression, {"__builtins__": {}}, values)
+
+
 def is_left_out(file: Path, expression: str) -> bool:
-    wanted = re.findall(rf"(?<!not )\b({'|'.join(MARKS)})\b", expression)
-    whole = re.search(r"^pytestmark = \[?\s*pytest\.mark\.(\w+)", file.read_text(), re.MULTILINE)
-    if whole and f"not {whole[1]}" in expression:
-        return True
-    return bool(wanted) and find_visible_marks(file).isdisjoint(wanted)
+    """Whether `expression` selects no test, whichever of its possible marks it has."""
+    visible, common = find_visible_marks(file), find_common_marks(file)
+    if "promise" in visible:
+        common.discard("release")  # so that the file is collected, and refused for that
+    names = _list_names(expression) - common
+    possible = [name for name in names if name in visible or name not in MARKS]
+    return not any(
+        is_selected(expression, {*common, *chosen})
+        for count in range(len(possible) + 1)
+        for chosen in itertools.combinations(possible, count)
+    )
+
+
+def _list_names(expression: str) -> set[str]:
+    return set(re.findall(r"\w+", expression)) - {"and", "or", "not"}

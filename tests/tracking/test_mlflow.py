@@ -69,6 +69,7 @@ def test_a_run_has_the_values_of_its_records(tracked: Federation, client: Any) -
     assert second.timestamp == int(published.timestamp() * 1000)
 
 
+@pytest.mark.release
 def test_a_run_has_the_parameters_and_the_result_of_its_training(
     tracked: Federation, client: Any
 ) -> None:
@@ -83,6 +84,7 @@ def test_a_run_has_the_parameters_and_the_result_of_its_training(
     assert run.info.run_id in (tracked.folder / "said").read_text()
 
 
+@pytest.mark.release
 def test_tensorboard_is_shown_the_same(tracked: Federation) -> None:
     (folder,) = (tracked.out / "tensorboard").iterdir()
     assert folder.name.startswith("linear-")
@@ -131,6 +133,7 @@ def test_a_tracker_killed_in_the_middle_continues_from_there(
         assert [step for step, _ in values] == list(range(first, 41)), name
 
 
+@pytest.mark.release
 def test_an_incomplete_step_is_completed(
     server: str, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,6 +157,7 @@ def test_an_incomplete_step_is_completed(
     }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("state", "status"), [("Succeeded", "FINISHED"), ("Failed", "FAILED"), ("Running", "RUNNING")]
 )
@@ -170,6 +174,7 @@ def test_the_run_stands_as_the_training_does(
     assert found.info.status == status
 
 
+@pytest.mark.release
 def test_a_run_whose_training_was_deleted_is_marked_as_killed(server: str, client: Any) -> None:
     run = a_run(uid="gone")
     mlflow.MlflowTracker(server, per_namespace=True).begin(run)
@@ -180,6 +185,7 @@ def test_a_run_whose_training_was_deleted_is_marked_as_killed(server: str, clien
     assert found.info.status == "KILLED"
 
 
+@pytest.mark.release
 def test_a_run_deleted_in_mlflow_is_not_made_again(server: str, client: Any) -> None:
     run = a_run(uid="deleted", experiment="mine")
     mlflow.MlflowTracker(server, per_namespace=True).begin(run)
@@ -192,6 +198,7 @@ def test_a_run_deleted_in_mlflow_is_not_made_again(server: str, client: Any) -> 
         mlflow.MlflowTracker(server, per_namespace=True).begin(run)
 
 
+@pytest.mark.release
 def test_an_address_is_http_and_its_password_is_not_shown() -> None:
     for uri in ("file:///etc", "databricks", "sqlite:///x", "http:///"):
         with pytest.raises(TrackerRejected, match="is not the address of an MLflow server"):
@@ -220,6 +227,7 @@ def test_a_server_that_is_away_disturbs_no_run_and_is_complained_about_once(
     assert list(federation.out.glob("tensorboard/linear-*/events.out.tfevents.*"))
 
 
+@pytest.mark.release
 def test_without_an_address_it_names_the_variable_to_set(tracked: Federation) -> None:
     process = track(tracked.out, MLFLOW_TRACKING_URI="")
     out, err = process.communicate(timeout=60)

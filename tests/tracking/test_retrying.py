@@ -140,6 +140,7 @@ def somebody_else() -> Iterator[str]:
     thread.join(timeout=10)
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_a_server_that_is_not_mlflow_gives_a_clear_error(somebody_else: str) -> None:
     run = run_data.build_run(training())

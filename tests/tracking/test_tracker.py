@@ -20,7 +20,7 @@ from tests.support.tracking.event_files import read
 from tests.support.tracking.mlflow_server import track
 from tests.support.tracking.rounds import Heard
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.release]
 BEGAN, ENDED = "2026-01-01T12:00:00Z", "2026-01-01T12:01:30Z"
 
 

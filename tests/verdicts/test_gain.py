@@ -29,6 +29,7 @@ def count_gains(*setting: float) -> int:
     return sum(gain.judge(one).verdict is Verdict.GAINED for one in draw(*setting))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("correlation", [0, 0.5])
 @pytest.mark.parametrize("accuracy", [0.05, 0.5, 0.7, 0.9])
 @pytest.mark.parametrize("records", [20, 200, 2000])

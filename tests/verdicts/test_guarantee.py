@@ -25,6 +25,8 @@ from tests.support.sites.offers import a_consent
 from tests.support.sites.owner_page import OwnedSite
 from tests.support.sites.privacy_limits import BUDGET, offer
 
+pytestmark = pytest.mark.promise
+
 FROM = {"model": {"from": "first"}}
 
 
@@ -45,6 +47,7 @@ def read_gauge(views: Views) -> list[float]:
     return [float(one) for one in re.findall(r"\nfedtrain_training_epsilon_bound{.*} (\S+)", text)]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("hosted", "colluders", "variance", "sums"),
     [
@@ -96,6 +99,7 @@ def test_moving_participants_to_sites_does_not_take_back_their_keys(tmp_path):
     assert cluster.training.status.guarantee == before
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("history", "is_void"),
     [

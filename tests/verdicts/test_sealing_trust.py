@@ -6,6 +6,8 @@ from fedtrain.identity import roster_text
 from tests.support.guarantee_views import Views
 from tests.support.sites.owner_page import SEALED, SEALING, OwnedSite
 
+pytestmark = pytest.mark.promise
+
 PHRASES = {
     "either": "as long as either key holder is honest",
     "other": "only as long as the other one is honest",
@@ -15,6 +17,7 @@ PHRASES = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("holders", "hosted", "verdict"),
     [

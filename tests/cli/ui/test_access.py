@@ -71,6 +71,7 @@ def read_files(folder: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("kind", ["site", "run"])
 def test_every_route_needs_the_token_the_host_and_the_origin(folders, servers, kind):
     ui, out, routes = servers[kind], folders[kind], list_routes(folders[kind])
@@ -116,6 +117,7 @@ ATTEMPTS = """async ([link, values]) => {
 }"""
 
 
+@pytest.mark.promise
 def test_a_page_on_another_port_cannot_use_even_a_leaked_token(folders, servers, reader, tmp_path):
     ui, before = servers["site"], read_files(folders["site"])
     files = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
@@ -140,6 +142,7 @@ def test_a_tunnel_may_change_the_port_and_other_programs_may_set_cookies(folders
     assert ui.ask("GET", "/{token}/", **tunnel).headers["Location"] == f"/{ui.token}/site"
 
 
+@pytest.mark.promise
 def test_a_name_cannot_lead_out_of_the_consents(folders, servers):
     (folders["site"] / "other.yaml").write_text("")
     answer = servers["site"].ask("POST", "/{token}/site/withdraw", {"name": "../other"})
@@ -175,6 +178,7 @@ def test_a_wrong_start_is_explained(folders, capsys, arguments, words):
     assert words in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_with_tls_the_server_answers_to_its_name(folders, tmp_path):
     certificate, key = a_certificate(tmp_path, "127.0.0.1")
     trust, (port,) = ssl.create_default_context(cafile=certificate), free_ports(1)

@@ -21,6 +21,8 @@ from fedoperator.sites.audit import log
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}
 UNTIL = "2999-01-31"
 
@@ -86,6 +88,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("click", [Site.allow, Site.start_trial])
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_click_on_a_request_that_has_changed_does_nothing(site, click, change):
@@ -118,6 +121,7 @@ def test_refusing_is_bound_to_the_training_and_withdrawing_to_nothing(site):
     assert site.consents.read(NAME).spec.allow is None
 
 
+@pytest.mark.thorough
 def test_the_fields_save_what_the_flags_save(site, tmp_path, monkeypatch):
     site.consents.check(a_recipe(), NOW)
     data, base = tmp_path / "data", tmp_path / "base"

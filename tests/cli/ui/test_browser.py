@@ -134,6 +134,7 @@ def mask(table: str) -> list[dict[str, str]]:
     return rows
 
 
+@pytest.mark.promise
 def test_an_owner_needs_no_terminal_and_leaves_the_same_log(tmp_path, reader, monkeypatch, capsys):
     folder, (port,) = tmp_path / "clinic", free_ports(1)
     with Clinic(folder, port) as clinic:
@@ -157,6 +158,7 @@ def test_an_owner_needs_no_terminal_and_leaves_the_same_log(tmp_path, reader, mo
     assert {"trial", "consent given", "result", "model received", "consent withdrawn"} <= events
 
 
+@pytest.mark.promise
 def test_a_changed_request_is_not_allowed_and_foreign_text_stays_text(tmp_path, reader):
     with Clinic(tmp_path, *free_ports(1)) as clinic:
         (clinic.data / "error").write_text(f"error {MARKUP}")
@@ -199,6 +201,7 @@ def test_a_changed_request_is_not_allowed_and_foreign_text_stays_text(tmp_path, 
             assert clinic.read_consent("first").spec.allow is None
 
 
+@pytest.mark.release
 def test_a_coordinator_suspends_and_resumes_and_sees_errors_as_text(tmp_path, reader):
     with Clinic(tmp_path, *free_ports(1)) as clinic:
         (clinic.data / "hold").touch()

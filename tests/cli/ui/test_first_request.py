@@ -110,6 +110,7 @@ def test_settings_that_are_not_saved_say_so(site, tmp_path):
     assert "not saved" in page.read("running")
 
 
+@pytest.mark.release
 def test_the_answers_fit_the_first_screen_and_only_the_digits_are_typed(site, tmp_path, reader):
     work, data = invite(site), write_tickets(tmp_path / "data", "Text,Queue,kunde")
     with serving(f"--out={site.root}") as ui, reader.reading(ui.link, width=1280) as page:

@@ -16,7 +16,7 @@ from tests.support.sites.privacy_limits import BUDGET, offer
 
 __all__ = ["site"]  # a fixture
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 SECOND = {"uid": "5f0c1d2e-0000", "budget": BUDGET, "round": 1}
 

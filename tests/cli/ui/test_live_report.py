@@ -10,7 +10,7 @@ from tests.support.browser import Reader
 from tests.support.reports import a_round, a_training, accepted
 from tests.support.ui import serving
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 
 def test_plots_appear_and_grow_without_a_reload(tmp_path: Path, reader: Reader) -> None:

@@ -9,7 +9,7 @@ from tests.support.sites.offers import NOW, an_offer
 from tests.support.sites.owner_page import OwnedSite
 from tests.support.ui import press, serving, type_into
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 
 def test_a_mistake_stays_beside_its_field_and_a_confirmation_goes_away(tmp_path, reader):

@@ -68,6 +68,7 @@ def test_a_new_server_offers_the_settings_of_the_trial(site, page, tmp_path):
     assert site.consents.read(NAME).spec.give.to_dict() == tried.give.to_dict()
 
 
+@pytest.mark.promise
 def test_changing_settings_neither_ends_nor_widens_the_consent(site, page, tmp_path):
     data = write_tickets(tmp_path / "data", "Message,Queue,kunde")
     page.press("allow", data=data, one_each="on", until="2999-01-31")

@@ -11,10 +11,13 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 KEYS = [SecretKey.generate(name) for name in ("hospital-a", "north", "south", "delta")]
 OLD, NEW = (Roster.from_keys([key.public for key in KEYS[:n]], (), 3, None) for n in (3, 4))
 
 
+@pytest.mark.thorough
 def test_a_new_roster_is_taken_up_and_a_broken_file_is_not(tmp_path: Path) -> None:
     folder, said = tmp_path / "identity", []
     write_identity(ParticipantIdentity(KEYS[0], OLD), folder)

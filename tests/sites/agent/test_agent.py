@@ -27,6 +27,7 @@ __all__ = ["agent"]  # fixtures
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.smoke
 def test_the_agent_makes_trains_and_evaluates_models(agent: Agent) -> None:
     model = agent.coordinator.model()
     offers = [
@@ -44,6 +45,8 @@ def test_the_agent_makes_trains_and_evaluates_models(agent: Agent) -> None:
     assert agent.processes == []
 
 
+@pytest.mark.release
+@pytest.mark.real_python
 @pytest.mark.linux
 def test_killed_at_every_stage_it_sends_the_output_in_the_end(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -63,6 +66,7 @@ def test_killed_at_every_stage_it_sends_the_output_in_the_end(agent: Agent) -> N
     assert (agent.coordinator.root / offer.task.output / "update.safetensors").exists()
 
 
+@pytest.mark.release
 def test_a_model_that_a_disk_has_damaged_is_fetched_again(agent: Agent) -> None:
     model = agent.coordinator.model()
     agent.start("--yes")
@@ -77,6 +81,7 @@ def test_a_model_that_a_disk_has_damaged_is_fetched_again(agent: Agent) -> None:
     assert file.read_bytes() == data
 
 
+@pytest.mark.release
 def test_a_new_gateway_hears_of_work_that_continued_without_it(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     agent.start("--yes", SLEEP="3")
@@ -88,6 +93,7 @@ def test_a_new_gateway_hears_of_work_that_continued_without_it(agent: Agent) -> 
     assert over(agent, offer).state == "Succeeded"
 
 
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 @pytest.mark.system
 def test_a_site_whose_clock_is_a_day_ahead_works_as_usual(agent: Agent) -> None:
@@ -98,6 +104,7 @@ def test_a_site_whose_clock_is_a_day_ahead_works_as_usual(agent: Agent) -> None:
     assert datetime.fromisoformat(child["createdAt"]) > datetime.now(UTC) + timedelta(hours=23)
 
 
+@pytest.mark.promise
 def test_the_text_of_an_exception_stays_at_the_site(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     agent.start("--yes", RAISES="1")
@@ -107,6 +114,7 @@ def test_the_text_of_an_exception_stays_at_the_site(agent: Agent) -> None:
     until(lambda: "patient Ada is missing" in agent.said)
 
 
+@pytest.mark.promise
 @pytest.mark.linux
 def test_withdrawn_work_ends_and_its_files_go(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -115,7 +123,9 @@ def test_withdrawn_work_ends_and_its_files_go(agent: Agent) -> None:
     agent.coordinator.withdraw(offer)
     until(lambda: not agent.processes, 30)
     until(lambda: not list((agent.out / "children").iterdir()))
-    assert not list((agent.out / "exchange").glob("*/updates/north/*"))
+    # The launcher may have had time to report progress, in files that the next task replaces.
+    left = (agent.out / "exchange").glob("*/updates/north/*")
+    assert [path for path in left if not path.name.startswith(".progress-")] == []
 
 
 def test_the_first_start_makes_a_key_and_prints_its_site(agent: Agent) -> None:
@@ -141,6 +151,8 @@ def consent(agent: Agent, *options: str) -> None:
         assert main.main(["consent", "digits.north", f"--out={agent.out}", *options]) == 0
 
 
+@pytest.mark.smoke
+@pytest.mark.promise
 @pytest.mark.linux
 def test_nothing_runs_before_consent_and_withdrawn_consent_ends_it(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -158,6 +170,7 @@ def test_nothing_runs_before_consent_and_withdrawn_consent_ends_it(agent: Agent)
     assert not list(agent.coordinator.root.glob("updates/north/*/*"))
 
 
+@pytest.mark.promise
 def test_another_command_runs_only_after_new_consent(agent: Agent) -> None:
     model = agent.coordinator.model()
     agent.start()
@@ -174,6 +187,7 @@ def test_another_command_runs_only_after_new_consent(agent: Agent) -> None:
     assert agent.processes == []
 
 
+@pytest.mark.promise
 def test_withdrawing_consent_during_an_upload_stops_it(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     child = agent.out / "children" / offer.id / "child.json"
@@ -190,6 +204,7 @@ def test_withdrawing_consent_during_an_upload_stops_it(agent: Agent) -> None:
     assert not list(agent.coordinator.root.glob("updates/north/*/1"))
 
 
+@pytest.mark.release
 def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway_hangs(
     agent: Agent,
 ) -> None:
@@ -208,6 +223,7 @@ def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway
     assert "run the same command again to resume" in agent.said
 
 
+@pytest.mark.real_python
 @pytest.mark.linux
 def test_a_full_disk_ends_the_agent_with_a_message(agent: Agent) -> None:
     process = agent.start("--yes")
@@ -236,6 +252,7 @@ def test_on_a_terminal_the_agent_asks_and_saves_the_answer(agent: Agent) -> None
     os.close(theirs)
 
 
+@pytest.mark.promise
 @pytest.mark.linux
 def test_a_refusal_ends_work_whose_offer_the_coordinator_has_made_unreadable(agent: Agent) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model())

@@ -3,10 +3,14 @@
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
+
 from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.consent_check import consent_name
 from tests.support.sites.offers import an_offer
+
+pytestmark = pytest.mark.promise
 
 
 def test_an_expired_consent_is_renewed_and_a_refusal_holds(tmp_path: Path) -> None:

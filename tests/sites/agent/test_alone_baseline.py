@@ -16,6 +16,7 @@ from tests.support.sites.offers import NOW, a_consent, an_offer
 EARLIER_ROLES = ["Init", "Train", "Evaluate", "Personalize", "Open"]
 
 
+@pytest.mark.promise
 def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     made = an_offer()
     task = replace(made.task, role=Role.ALONE, output=output_folder(Role.ALONE, "hospital-a", 3, 1))
@@ -31,6 +32,7 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     assert find_violations(replace(asked, spec=answer), offer, NOW) == []
 
 
+@pytest.mark.promise
 def test_a_consent_with_a_privacy_budget_covers_it_only_with_that_budget() -> None:
     budget = {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}
     consent = a_consent(an_offer({"budget": budget}))

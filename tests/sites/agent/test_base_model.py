@@ -199,6 +199,7 @@ def read_log(agent: Agent, offer: Offer) -> str:
     return (agent.out / "logs" / f"{offer.id}.log").read_text()
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_a_damaged_copy_costs_one_download_and_no_attempt(agent: Agent, relay: Relay) -> None:
     coordinator = agent.coordinator
@@ -228,6 +229,7 @@ def test_a_damaged_copy_costs_one_download_and_no_attempt(agent: Agent, relay: R
     assert read_files(weights.parent) == FILES
 
 
+@pytest.mark.promise
 @pytest.mark.thorough
 def test_nothing_is_downloaded_before_the_consent_or_with_an_own_copy(
     agent: Agent, relay: Relay, monkeypatch: pytest.MonkeyPatch

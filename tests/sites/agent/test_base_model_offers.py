@@ -14,6 +14,8 @@ from fedoperator.sites.consent_check import Consent, build_request, find_violati
 from fedoperator.sites.gateway.base_models import BaseModels
 from tests.support.sites.offers import BASE, NOW, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 
 def with_base(**changes: Any) -> Offer:
     base = BASE.model_copy(update=changes)

@@ -15,11 +15,10 @@ from fedoperator.sites.agent import storage
 from fedtrain import contract, verify
 from tests.support.sites.agent import SCRIPT, Agent, agent, over
 from tests.support.sites.patched_models import PatchedModels
-from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # fixture
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 WEIGHTS = 500_000
 WHOLE = 4 * WEIGHTS
 
@@ -101,7 +100,6 @@ def test_a_site_finishes_the_model_that_it_has_begun_and_then_patches_it(
     assert line.passed - before < WHOLE - arrived + patches + 100_000
 
 
-@for_release
 def test_a_download_continues_over_several_rounds_and_a_restart(
     agent: Agent, line: Line, models: PatchedModels
 ) -> None:
@@ -116,7 +114,6 @@ def test_a_download_continues_over_several_rounds_and_a_restart(
     assert line.passed - before < WHOLE - arrived + WHOLE // 5
 
 
-@for_release
 def test_patches_that_arrived_in_an_earlier_round_are_not_downloaded_again(
     agent: Agent, line: Line, models: PatchedModels
 ) -> None:
@@ -139,7 +136,6 @@ def remove_patches(models: PatchedModels) -> None:
     shutil.rmtree(models.patch_file(1).parents[1])
 
 
-@for_release
 @pytest.mark.parametrize(
     ("obstacle", "remedy"),
     [(prune_model, "spec.keep.last"), (remove_patches, "spec.compression.download")],
@@ -158,7 +154,6 @@ def test_both_ends_learn_why_a_site_starts_over(
     take_part(agent, line, offer)
 
 
-@for_release
 def test_a_damaged_beginning_never_becomes_a_model(
     agent: Agent, line: Line, models: PatchedModels
 ) -> None:

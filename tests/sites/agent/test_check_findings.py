@@ -6,6 +6,8 @@ from fedoperator.api.consent import Person
 from fedoperator.sites.agent.check import findings
 from fedtrain.privacy import accounting
 
+pytestmark = pytest.mark.promise
+
 MRN = Person(column="mrn")
 
 

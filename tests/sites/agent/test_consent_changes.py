@@ -19,6 +19,8 @@ from fedoperator.sites.consent_check import Consent, consent_name
 from tests.support.sites.consent_answers import NAME, answers, on_a_terminal
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 AGAIN = {"uid": "5f0c1d2e-0000"}
 RENAMED = {"uid": "5f0c1d2e-0000", "training": "more"}
 BUDGET = {"epsilon": 3, "delta": 1e-5}
@@ -60,6 +62,7 @@ def site(tmp_path, capsys, monkeypatch) -> Site:
     return Site(tmp_path, capsys, monkeypatch)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("task", [{}, AGAIN, RENAMED], ids=["running", "again", "renamed"])
 def test_a_changed_script_is_named_with_its_difference(site, task, capsys) -> None:
     assert "since your last consent" not in site.answer(an_offer())

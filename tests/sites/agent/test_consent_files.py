@@ -16,6 +16,8 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 LATER = NOW + timedelta(days=400)
 
 

@@ -18,6 +18,8 @@ from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, a_consent, an_offer
 from tests.support.sites.owner_page import read_text, render_live
 
+pytestmark = pytest.mark.promise
+
 FIGURES = "During a round, the coordinator sees your steps, speed, GPU memory and times"
 UNTIL = "2999-01-31"
 ROSTER = {"roster": "a" * 32}

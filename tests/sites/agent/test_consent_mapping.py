@@ -27,6 +27,8 @@ from fedtrain.recipes.training.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 CLASSIFIER = "TextClassification"
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}
 FLAGS = ("--column=text=Befund", "--map-label=Kardio=CARDIOLOGY", "--map-label=Haut=skin")

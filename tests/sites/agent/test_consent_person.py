@@ -33,6 +33,8 @@ from fedtrain.recipes.training.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import BASE, NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 COMMAND = tuple(recipe.build_command("SFT"))
 MODULE = COMMAND[-1]
 MRN, ONE_EACH = Person(column="mrn"), Person(one_record_each=True)
@@ -128,6 +130,7 @@ def test_every_other_argument_of_a_recipe_is_kept() -> None:
     assert words == [*COMMAND, *args, "--column=patient=mrn"]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "offer",
     [
@@ -286,6 +289,7 @@ def test_the_question_of_a_tagger_says_sentences(consents, monkeypatch, capsys) 
         assert "`# patient_id = 17` counts as the column patient_id" in text
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("flag", ["--one-record-per-person", "--person-column=mrn"])
 @pytest.mark.parametrize("name", ["digits", "letters"])
 @pytest.mark.parametrize("is_refused", [False, True])

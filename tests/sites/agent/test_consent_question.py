@@ -21,6 +21,8 @@ from fedtrain.contract import Role
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 ROSTER = "9" * 32
 SEALED = {"roster": ROSTER, "sealing": {"holders": ["north", "south"]}}
 

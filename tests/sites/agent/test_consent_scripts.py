@@ -15,6 +15,8 @@ from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, a_consent, an_offer
 from tests.support.tiers import for_release
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["agent"]  # fixtures
 
 

@@ -24,6 +24,8 @@ from tests.support.sites.offers import a_consent
 from tests.support.sites.privacy_limits import BUDGET, offer
 from tests.support.text_scores import count_pairs
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["agent"]  # a fixture
 
 COUNTS = contract.encode_counts({"metrics": LabelCounts.from_predictions([0, 1], [0, 0], 1000)})

@@ -50,6 +50,7 @@ def test_what_a_script_calls_the_exchange_is_the_sites_disk(reason: str) -> None
     assert job_status.apply_progress(CHILD, from_gateway).problem.reason == reason
 
 
+@pytest.mark.promise
 def test_a_task_waits_for_room_and_only_the_owner_sees_the_path(tmp_path: Path) -> None:
     folder = a_site(tmp_path, a_schema(shutil.disk_usage(tmp_path).total))
     problem = disk_space.find_shortage(folder, OFFER)

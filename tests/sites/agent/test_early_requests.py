@@ -46,6 +46,7 @@ def wait_for_answer(agent: Agent, answer: str) -> None:
     until(lambda: read_answers() == [answer], 60)
 
 
+@pytest.mark.promise
 def test_one_early_consent_starts_nothing_and_covers_a_trial_and_the_first_task(
     agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:

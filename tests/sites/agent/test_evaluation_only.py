@@ -17,6 +17,8 @@ from fedtrain.contract import Role
 from tests.support.sites.consent_answers import NAME
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 UID = an_offer().task.uid
 NOTICE = TrainingNotice(
     uid=UID, name="digits", phase="Succeeded", round=0, rounds=0, participants=("hospital-a",)

@@ -19,6 +19,8 @@ from fedoperator.sites.consent_check import Consent, find_violations
 from tests.support.resources.fast_network import FAST
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 OWN = FAST | {"podLabels": {"ward": "oncology"}, "serviceAccountName": "scans"}
 
 each_field = pytest.mark.parametrize("field", FAST)

@@ -6,7 +6,7 @@ from tests.support.sites.agent import Agent, agent, over
 
 __all__ = ["agent"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 SCRIPT = """
 import fcntl, os

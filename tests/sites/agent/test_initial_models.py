@@ -13,6 +13,8 @@ from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.offers import NOW, an_offer
 from tests.support.sites.owner_page import OwnedSite, site
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["agent", "site"]  # fixtures
 
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}

@@ -36,6 +36,7 @@ __all__ = ["agent", "coordinator"]  # fixtures
 pytestmark = pytest.mark.apiserver
 
 
+@pytest.mark.promise
 async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     missing = await agent.told(offer, "ConsentMissing")
@@ -70,6 +71,7 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     assert agent.process.wait(timeout=30) == 0
 
 
+@pytest.mark.promise
 async def test_a_deleted_consent_ends_the_work_and_nothing_is_sent(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     await until(lambda: agent.is_in("Asked"))
@@ -118,6 +120,7 @@ async def copy(harness: ControllerHarness, name: str) -> None:
         await harness.api.request("POST", harness.path("jobs"), document)
 
 
+@pytest.mark.promise
 async def test_a_changed_request_needs_new_consent(agent):
     model = agent.coordinator.model()
     offer = agent.coordinator.offer("north", model, image=IMAGE)
@@ -134,6 +137,7 @@ async def test_a_changed_request_needs_new_consent(agent):
     assert job["spec"]["template"]["spec"]["containers"][0]["args"] == ["--all"]
 
 
+@pytest.mark.promise
 async def test_an_image_needs_a_digest(agent):
     model = agent.coordinator.model()
     without = agent.coordinator.offer("north", model, number=2)
@@ -147,6 +151,7 @@ async def test_an_image_needs_a_digest(agent):
     await until(lambda: is_refused(without, said))
 
 
+@pytest.mark.promise
 async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     model = agent.coordinator.model()
     first = agent.coordinator.offer("north", model, image=IMAGE)
@@ -163,6 +168,7 @@ async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     await until(lambda: agent.job(second.workload_name))
 
 
+@pytest.mark.promise
 async def test_the_message_of_a_failed_pod_stays_at_the_site(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     await agent.allow(offer)
@@ -174,6 +180,7 @@ async def test_the_message_of_a_failed_pod_stays_at_the_site(agent):
     assert "patient Ada is missing" in (agent.folder / "agent.log").read_text()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("writes", some(range(1, 12), of=11))
 async def test_killed_after_any_write_the_next_agent_continues(agent, writes):
     agent.kill()

@@ -11,14 +11,12 @@ from tests.support.controller.harness import with_sites
 from tests.support.sites.base_model_files import FILES, read_files
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import account, gateway, offered, until
-from tests.support.tiers import for_release
 
 __all__ = ["account", "agent", "coordinator", "gateway"]
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.release]
 
 
-@for_release
 async def test_the_gateway_offers_and_sends_the_model_that_the_cluster_has_fetched(
     harness, gateway
 ):

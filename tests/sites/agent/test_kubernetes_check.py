@@ -39,6 +39,7 @@ async def read_entries(agent):
     return (await agent.harness.api.request("GET", path))["spec"]["consents"]
 
 
+@pytest.mark.promise
 async def test_the_image_is_admitted_for_the_trial_and_the_example_is_in_no_object(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     process, name, task = await start_check(agent)

@@ -13,7 +13,7 @@ from tests.support.sites.cluster_gateway import until
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.promise]
 
 
 async def confirm(agent, *words: str) -> asyncio.subprocess.Process:

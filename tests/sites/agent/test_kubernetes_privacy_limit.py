@@ -16,7 +16,7 @@ from tests.support.sites.cluster_gateway import until
 
 __all__ = ["agent", "coordinator"]
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.promise]
 
 
 async def test_work_needs_a_budget_and_an_update_needs_its_line_in_the_sites_ledger(

@@ -46,6 +46,7 @@ def write_record(root: Path, offer: Offer, step: int) -> None:
     path.write_text(replace(record, loss=0.25).to_json())
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 async def test_kubectl_and_the_page_show_a_task_while_it_runs(agent, kubectl) -> None:
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)

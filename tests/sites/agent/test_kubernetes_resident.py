@@ -150,6 +150,7 @@ async def site(harness, kubectl, coordinator, tmp_path, monkeypatch) -> AsyncIte
             started.kill()
 
 
+@pytest.mark.promise
 async def test_each_task_in_the_same_pod_is_checked_against_consent_and_ledger(site):
     agent, pod = site.agent, site.pod
     assert (await agent.consent())["status"]["resident"] == "10m"
@@ -180,12 +181,14 @@ async def test_each_task_in_the_same_pod_is_checked_against_consent_and_ledger(s
     assert {job["metadata"]["uid"] for job in (await agent.harness.jobs()).values()} <= {pod.uid}
 
 
+@pytest.mark.promise
 async def test_a_withdrawal_stops_a_waiting_pod_without_the_gateway(site):
     site.agent.coordinator.kill()
     site.refuse()
     await until(lambda: has_ended(site.agent))
 
 
+@pytest.mark.promise
 async def test_a_withdrawal_stops_a_working_pod_and_its_last_step_is_charged(site):
     agent, harness, second = site.agent, site.agent.harness, site.offer(2)
     name = await harness.pod(TRAIN, "Running", None)
@@ -203,6 +206,7 @@ async def test_a_withdrawal_stops_a_working_pod_and_its_last_step_is_charged(sit
     assert site.charged == [1, 2]
 
 
+@pytest.mark.promise
 async def test_a_task_outlives_its_agent_and_is_charged_once(site):
     agent, second = site.agent, site.offer(2)
     await site.pod.begin(second)
@@ -225,6 +229,7 @@ async def test_a_task_outlives_its_agent_and_is_charged_once(site):
     assert list(await agent.harness.jobs()) == [third.workload_name]
 
 
+@pytest.mark.release
 async def test_a_failed_pod_keeps_its_log_and_the_next_attempt_gets_a_new_one(site):
     agent, second = site.agent, site.offer(2)
     await site.pod.begin(second)
@@ -248,6 +253,7 @@ async def is_gone(agent, offer) -> bool:
     return job is None or "deletionTimestamp" in job["metadata"]
 
 
+@pytest.mark.promise
 async def test_a_task_that_waits_for_the_pod_starts_with_the_owners_newest_answer(site):
     agent, second = site.agent, site.offer(2)
     await site.pod.begin(second)
@@ -264,6 +270,7 @@ async def test_a_task_that_waits_for_the_pod_starts_with_the_owners_newest_answe
     ]
 
 
+@pytest.mark.release
 async def test_a_result_that_cannot_be_recorded_waits_for_the_disk(site):
     agent, second = site.agent, site.offer(2)
     await site.pod.begin(second)
@@ -279,6 +286,7 @@ async def test_a_result_that_cannot_be_recorded_waits_for_the_disk(site):
     await agent.told(second, "Succeeded")
 
 
+@pytest.mark.promise
 async def test_an_answer_is_not_saved_if_the_request_has_changed_since_it_was_read(agent):
     site = Site(agent)
     site.offer(1)
@@ -294,6 +302,7 @@ async def test_an_answer_is_not_saved_if_the_request_has_changed_since_it_was_re
         site.owned.save(NAME, spec)
 
 
+@pytest.mark.promise
 async def test_without_the_owners_value_a_resident_training_gets_pods_for_each_task(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE, resident=True)
     await agent.allow(offer)

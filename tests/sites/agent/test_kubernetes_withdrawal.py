@@ -22,7 +22,7 @@ from tests.support.sites.cluster_agent import (
 from tests.support.sites.cluster_gateway import until
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.promise]
 
 
 async def change_consent(agent: ClusterAgent, how: str) -> None:

@@ -31,6 +31,8 @@ from tests.support.sites.ledger_site import LedgerSite, site
 from tests.support.sites.privacy_limits import BUDGET, offer
 from tests.support.sites.workload_status import CHILD
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["site"]  # a fixture
 UID, OTHER = offer().task.uid, "77aa77aa-other"
 NOT_FINITE = TaskResult.from_exit_code(Exit.DATA, "NotFinite", "the bias is infinite")
@@ -295,6 +297,7 @@ def test_the_charges_on_an_old_claim_reach_the_site(site: LedgerSite, tmp_path: 
     assert (len(part.lines), site.known.limit) == (4, Limit(epsilon=9, delta=1e-5))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("limit", "choice", "is_sent"),
     [(None, None, True), (8, None, False), (8, "accept", True), (None, "refuse", False)],

@@ -17,7 +17,7 @@ from tests.support.sites.attempt_simulator import DELTA, STEPS, AttemptSimulator
 from tests.support.sites.privacy_limits import offer
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.promise]
 
 USUAL = offer()
 EVENTS = {"offer": 6, "work": 10, "kill": 1, "kill in a write": 1, "withdraw": 1, "restart": 1}

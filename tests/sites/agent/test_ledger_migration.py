@@ -18,6 +18,8 @@ from fedtrain.privacy import ledger
 from tests.support.sites.audit_logs import read_entries, site_log
 from tests.support.sites.ledger_site import LedgerSite, site
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["site"]  # a fixture
 RELEASED = Path(__file__).parent / "released"
 
@@ -55,6 +57,7 @@ def test_a_released_ledger_has_the_same_totals_before_and_after(site, commit, ca
     assert site_log(site.root, "--verify") == 0
 
 
+@pytest.mark.thorough
 def test_a_migration_may_be_killed_at_every_flush(tmp_path, monkeypatch) -> None:
     flushes = []
 

@@ -80,6 +80,7 @@ def answer(agent: Agent, proxy: HttpProxy, **spec: Any) -> dict[str, Any]:
     return list_sent(proxy)[-1]
 
 
+@pytest.mark.promise
 def test_the_coordinator_gets_step_and_speed_and_the_loss_only_by_consent(agent, proxy) -> None:
     start(agent, REPORTS)
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -97,6 +98,7 @@ def test_the_coordinator_gets_step_and_speed_and_the_loss_only_by_consent(agent,
     assert "loss" not in answer(agent, proxy, live_loss=None)
 
 
+@pytest.mark.promise
 def test_the_loss_of_a_sealed_update_stays_whatever_the_file_and_the_consent_say() -> None:
     offer = an_offer({"roster": "a" * 32, "sealing": {"holders": ["east", "west"], "bound": 1}})
     consent = Consent(name=NAME, spec=a_consent(offer).spec.replace(live_loss=True))
@@ -105,6 +107,7 @@ def test_the_loss_of_a_sealed_update_stays_whatever_the_file_and_the_consent_say
     assert (shared.step, shared.loss) == (3, None)
 
 
+@pytest.mark.promise
 def test_with_a_budget_only_the_owner_sees_anything(agent, proxy, monkeypatch, capsys) -> None:
     budgeted = functools.partial(ParticipantTask, budget=BUDGET)
     monkeypatch.setattr("benchmarks.harness.coordinator.ParticipantTask", budgeted)
@@ -127,6 +130,7 @@ def test_with_a_budget_only_the_owner_sees_anything(agent, proxy, monkeypatch, c
     assert "step 7" not in read_text(render_live(agent.out), "running")
 
 
+@pytest.mark.release
 def test_a_record_that_is_no_longer_written_grows_old(agent, proxy) -> None:
     start(agent, FORGES)
     offer = agent.coordinator.offer("north", agent.coordinator.model())
@@ -134,6 +138,7 @@ def test_a_record_that_is_no_longer_written_grows_old(agent, proxy) -> None:
     assert not any("loss" in record for record in list_sent(proxy))
 
 
+@pytest.mark.release
 def test_a_warm_script_reports_each_of_its_tasks(agent, proxy) -> None:
     start(agent, REPORTS, "--resident=10m")
     model, pids = agent.coordinator.model(), set()
@@ -150,6 +155,7 @@ def test_a_warm_script_reports_each_of_its_tasks(agent, proxy) -> None:
     assert len(pids) == 1
 
 
+@pytest.mark.release
 def test_a_proxy_that_blocks_the_route_delays_nothing(agent, proxy) -> None:
     """Records that backed off would hold up the agent's reports, and take over a minute here."""
     proxy.refuse = lambda request: 502 if request.path.endswith("/progress") else None
@@ -160,6 +166,7 @@ def test_a_proxy_that_blocks_the_route_delays_nothing(agent, proxy) -> None:
     assert over(agent, offer).state == "Succeeded"
 
 
+@pytest.mark.release
 def test_records_pass_a_proxy_that_only_knows_put(agent, proxy) -> None:
     proxy.refuse = lambda request: 405 if request.method == "POST" else None
     start(agent, FORGES)

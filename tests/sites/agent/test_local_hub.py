@@ -15,6 +15,8 @@ from fedtrain.hub.client import HEARTBEAT, Authenticator, make_greeting
 from fedtrain.hub.resident_client import ResidentClient
 from tests.support.sites.offers import an_offer
 
+pytestmark = pytest.mark.promise
+
 FIRST = an_offer().task
 SECOND = replace(FIRST, attempt=2)
 

@@ -19,6 +19,8 @@ from fedtrain.contract import Role
 from tests.support.sites.ledger_site import site
 from tests.support.sites.privacy_limits import BUDGET, offer, privacy
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["site"]
 
 UID = "aaaaaaaa-1"

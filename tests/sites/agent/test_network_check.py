@@ -17,6 +17,8 @@ from fedoperator.sites.agent.network import probe
 from fedoperator.sites.consent_check import Consent, find_violations
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
+pytestmark = pytest.mark.promise
+
 VERDICTS = get_args(NetworkReport.model_fields["verdict"].annotation)
 OUTCOMES = {"+": probe.ANSWERED, "-": probe.BLOCKED, "?": probe.SILENT}
 NETWORKS = {

@@ -48,6 +48,7 @@ def test_an_offer_that_would_read_a_secret_of_the_site_is_unfit() -> None:
     assert work[offer.id].invalid == Problem(reason="OfferInvalid", message=sentence)
 
 
+@pytest.mark.promise
 def test_an_offer_with_a_privacy_budget_is_read_and_a_wrong_budget_is_unfit() -> None:
     offer, budget = training(3), {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}
     private = replace(offer, task=replace(offer.task, budget=budget))
@@ -76,6 +77,7 @@ def test_an_answer_without_a_list_of_work_is_an_error(wrong: Any) -> None:
         Listing.from_document(wrong)
 
 
+@pytest.mark.promise
 def test_metrics_that_the_owner_does_not_name_are_removed_from_a_receipt() -> None:
     receipt = Receipt(
         training="uid",

@@ -22,6 +22,8 @@ from tests.support.sites.agent import Agent, agent, over
 from tests.support.sites.audit_logs import read_entries
 from tests.support.sites.privacy_limits import BUDGET, offer, privacy
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["agent"]  # a fixture
 
 SCRIPT = """

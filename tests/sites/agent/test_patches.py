@@ -245,6 +245,7 @@ def finish(agent: Agent, *offers: Offer) -> None:
         agent.coordinator.withdraw(offer)
 
 
+@pytest.mark.release
 @pytest.mark.linux
 def test_a_site_joins_late_misses_rounds_and_gets_a_bad_patch(agent: Agent) -> None:
     coordinator = agent.coordinator

@@ -2,12 +2,16 @@
 
 from typing import Any
 
+import pytest
+
 from fedoperator.api.consent import SiteSettings
 from fedoperator.api.training import Security
 from fedoperator.resources import jobs
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedtrain.contract import Role
 from tests.support.sites.offers import an_offer
+
+pytestmark = pytest.mark.promise
 
 GIVEN = {
     "data": {"claimName": "ct-scans"},

@@ -31,11 +31,14 @@ from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, privacy, withheld
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["folder"]  # fixtures
 RELEASED = Path(__file__).parents[2] / "privacy" / "released" / "privacy"
 UID = an_offer().task.uid
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE, Role.ALONE])
 def test_a_limit_stops_work_without_a_budget_until_the_owner_allows_it(
     folder: RunDir, role: Role

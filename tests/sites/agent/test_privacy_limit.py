@@ -9,7 +9,7 @@ from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 
 __all__ = ["agent"]
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 WAITS = """\
     open("began", "w").close()

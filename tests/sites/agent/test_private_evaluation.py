@@ -16,7 +16,10 @@ from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, pri
 from tests.support.sites.workload_status import CHILD
 
 __all__ = ["folder"]  # fixtures
-pytestmark = pytest.mark.parametrize("role", [Role.EVALUATE, Role.PERSONALIZE, Role.ALONE])
+pytestmark = [
+    pytest.mark.parametrize("role", [Role.EVALUATE, Role.PERSONALIZE, Role.ALONE]),
+    pytest.mark.promise,
+]
 
 
 def test_it_needs_no_permission_and_no_line_although_the_limit_is_used_up(

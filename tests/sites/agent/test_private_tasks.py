@@ -23,7 +23,7 @@ from tests.support.sites.workload_status import CHILD
 from tests.support.tiers import for_release
 
 __all__ = ["agent"]  # a fixture
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 TRAINS = """
 import os

@@ -13,6 +13,8 @@ from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 OWN, NORTH, SOUTH = (SecretKey.generate(name) for name in ("hospital-a", "north", "south"))
 
 

@@ -2,8 +2,12 @@
 
 import itertools
 
+import pytest
+
 from fedoperator.sites.agent.ledger import recent
 from tests.support.sites.ledger_site import LedgerSite, site
+
+pytestmark = pytest.mark.promise
 
 __all__ = ["site"]
 

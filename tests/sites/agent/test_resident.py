@@ -96,6 +96,7 @@ def site(agent: Agent) -> Site:
     return Site(agent)
 
 
+@pytest.mark.real_python
 def test_one_process_does_all_tasks_until_the_training_ends(site: Site) -> None:
     site.start()
     offers = [site.offer(1), site.offer(0, role=Role.EVALUATE)]
@@ -111,6 +112,8 @@ def test_one_process_does_all_tasks_until_the_training_ends(site: Site) -> None:
     until(lambda: not list((site.agent.out / "children").iterdir()))
 
 
+@pytest.mark.real_python
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("fault", "why"),
     [("raise", "ScriptFailed"), pytest.param("exit", "NoSubmit", marks=for_release)],
@@ -156,6 +159,8 @@ def test_a_task_that_is_offered_again_is_not_answered_with_the_old_report(site: 
     assert site.train(2) != first
 
 
+@pytest.mark.real_python
+@pytest.mark.promise
 @pytest.mark.parametrize("answer", ["--refuse", pytest.param("--data=.", marks=for_release)])
 def test_the_owner_is_told_and_a_new_answer_ends_the_waiting_script(
     site: Site, answer: str, capsys: pytest.CaptureFixture[str]
@@ -170,6 +175,8 @@ def test_the_owner_is_told_and_a_new_answer_ends_the_waiting_script(
     site.wait_for_exit()
 
 
+@pytest.mark.real_python
+@pytest.mark.promise
 def test_a_waiting_script_gets_no_task_that_the_consent_does_not_cover(site: Site) -> None:
     site.start("--resident=10m")
     offer = site.offer(1)
@@ -183,6 +190,7 @@ def test_a_waiting_script_gets_no_task_that_the_consent_does_not_cover(site: Sit
     assert first not in site.agent.processes
 
 
+@pytest.mark.promise
 def test_a_new_privacy_limit_ends_the_waiting_script_and_stops_the_next_task(site: Site) -> None:
     site.start()
     site.train(1)
@@ -205,6 +213,7 @@ def test_the_shorter_idle_limit_ends_the_script(
     assert site.train(2) != first
 
 
+@pytest.mark.real_python
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=for_release)])
 def test_a_script_that_ignores_sigterm_ends_with_its_agent(site: Site, number: int) -> None:
     site.start(STUBBORN="1")
@@ -220,6 +229,7 @@ def test_a_script_that_is_killed_while_it_waits_costs_no_attempt(site: Site) -> 
     assert site.train(2) != first
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(
     ("options", "resident"),
     [((), True), pytest.param(("--resident=10m",), False, marks=for_release)],

@@ -393,6 +393,7 @@ def test_figures_belong_to_the_models_that_were_measured(site: Site) -> None:
     assert "| loss | north | 3 | 1.5 | - |" in section
 
 
+@pytest.mark.promise
 def test_the_card_has_the_ledgers_epsilon_whatever_the_last_task_claims(site: Site) -> None:
     line = replace(LINE, uid=site.coordinator.uid)
     ledger.mark_site(site.folder.root / "scratch")

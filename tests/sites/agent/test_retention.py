@@ -102,6 +102,7 @@ def forget_result(agent: Agent, offer: Offer) -> None:
     agent.coordinator.start()
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_a_finished_round_goes_although_the_gateway_still_lists_it(agent: Agent) -> None:
     first = agent.coordinator.offer("north", agent.coordinator.model())

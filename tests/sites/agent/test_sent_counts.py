@@ -10,6 +10,8 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.consent_check import consent_name
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 NAME = consent_name(an_offer())
 
 

@@ -50,6 +50,8 @@ def read_sent(agent: Agent) -> dict[str, int]:
     return dict(status.get("sent") or {"updates": 0, "bytes": 0})
 
 
+@pytest.mark.real_python
+@pytest.mark.promise
 def test_an_output_is_counted_before_it_leaves_even_if_the_agent_is_killed(agent: Agent) -> None:
     counted: list[dict[str, int]] = []
 
@@ -70,6 +72,7 @@ def test_an_output_is_counted_before_it_leaves_even_if_the_agent_is_killed(agent
     assert (read_sent(agent)["updates"], read_sent(agent)["bytes"]) == (2, 2 * size)
 
 
+@pytest.mark.promise
 def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
     obstacle = agent.out / "consents" / ".digits.north.yaml.tmp"
     (agent.home / "scripts/train.py").write_text(f"{SCRIPT}    os.mkdir({str(obstacle)!r})\n")
@@ -85,6 +88,7 @@ def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
     assert read_sent(agent)["updates"] == 1
 
 
+@pytest.mark.promise
 def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None:
     (agent.home / "scripts/marker").write_text("secret-file")
     script = f"""{SCRIPT}{PUBLISHED}
@@ -121,6 +125,7 @@ def test_no_path_error_text_or_linked_file_leaves_the_site(agent: Agent) -> None
     assert "the digest is" in agent.said
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("route", "verb"),
     [("/output/", "upload"), pytest.param("/model/", "download", marks=pytest.mark.release)],

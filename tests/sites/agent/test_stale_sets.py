@@ -21,6 +21,8 @@ from fedtrain import contract
 from fedtrain.contract import SET_FILE, Role
 from tests.support.sites.agent_storage import training
 
+pytestmark = pytest.mark.promise
+
 TRAINING = training(2)
 
 

@@ -131,12 +131,14 @@ def test_after_a_crash_at_any_step_the_next_agent_sends_the_output(
     assert site.to_the_end().known.state == "Succeeded"
 
 
+@pytest.mark.promise
 def test_a_site_without_consent_asks_and_says_so() -> None:
     site = Site(allows=False).to_the_end()
     assert set(site.steps) == {Action.ASK}
     assert site.known == Progress(reason="ConsentMissing", message="nobody has allowed this")
 
 
+@pytest.mark.promise
 def test_a_refused_training_fails_at_once_and_the_owner_is_not_asked_again() -> None:
     site = Site(allows=False, refuses=True).to_the_end()
     assert set(site.steps) == {Action.WAIT}
@@ -144,6 +146,7 @@ def test_a_refused_training_fails_at_once_and_the_owner_is_not_asked_again() -> 
     assert site.known.exit == Exit.DATA
 
 
+@pytest.mark.promise
 def test_a_refusal_ends_processes_that_had_consent() -> None:
     site = Site()
     while site.known.state != "Ready":
@@ -166,6 +169,7 @@ def test_pods_that_outlive_the_agent_end_after_a_refusal_was_reported() -> None:
     assert site.running is None
 
 
+@pytest.mark.promise
 def test_withdrawn_consent_ends_the_processes() -> None:
     site = Site()
     while site.known.state != "Ready":
@@ -176,6 +180,7 @@ def test_withdrawn_consent_ends_the_processes() -> None:
     assert site.known.reason == "ConsentWithdrawn"
 
 
+@pytest.mark.promise
 def test_an_output_is_not_sent_after_consent_was_withdrawn() -> None:
     site = Site()
     while site.known.state != "Ready":

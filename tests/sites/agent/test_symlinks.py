@@ -20,6 +20,8 @@ from fedtrain.contract import Role
 from tests.support.sites.agent_storage import done, training
 from tests.support.sites.workload_status import CHILD
 
+pytestmark = pytest.mark.promise
+
 OFFER = training(1)
 
 

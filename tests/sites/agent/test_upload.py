@@ -156,6 +156,7 @@ def release(monkeypatch):
     return released.set
 
 
+@pytest.mark.release
 def test_an_upload_stops_while_its_key_is_unknown(
     coordinator: Coordinator, tmp_path: Path, release
 ) -> None:
@@ -253,6 +254,7 @@ def test_an_upload_passes_a_firewall_that_rejects_put_on_a_few_connections(
     assert proxy.connections <= min(MAX_CONCURRENT_CHUNKS, len(proxy.passed) - 2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("status", [403, 405])
 def test_an_upload_uses_put_where_only_the_older_routes_are_open(
     coordinator: Coordinator, tmp_path: Path, status: int

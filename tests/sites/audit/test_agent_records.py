@@ -31,6 +31,7 @@ def port_of(agent: Agent) -> int:
     return int(agent.coordinator.listening.getsockname()[1])
 
 
+@pytest.mark.promise
 def test_a_result_is_in_the_log_before_its_first_byte_leaves(agent: Agent) -> None:
     logged: list[list[str]] = []
 
@@ -64,6 +65,7 @@ def test_a_result_is_in_the_log_before_its_first_byte_leaves(agent: Agent) -> No
     assert site_log(agent.out, "--expect", consent.status.log) == 0
 
 
+@pytest.mark.promise
 @pytest.mark.linux
 def test_nothing_starts_or_leaves_while_the_log_cannot_be_written(agent: Agent) -> None:
     file, aside = agent.out / "audit/log.jsonl", agent.home / "aside"

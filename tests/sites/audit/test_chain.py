@@ -13,6 +13,8 @@ from fedoperator.sites.audit import log, verify
 from tests.support.sites.audit_logs import Site, read_events, site_log
 from tests.support.sites.offers import NOW, an_offer
 
+pytestmark = pytest.mark.promise
+
 
 @pytest.fixture
 def site(tmp_path: Path) -> Site:
@@ -48,6 +50,7 @@ def test_every_changed_byte_is_found(tmp_path: Path) -> None:
         assert verify.verify(changed.removesuffix(b"\n").split(b"\n"), head).problems, at
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("index", [0, 2, 3])
 @pytest.mark.parametrize("edit", ["change", "remove", "repeat"])
 def test_an_edited_line_is_found_and_later_entries_do_not_hide_it(

@@ -12,6 +12,8 @@ from fedoperator.sites.audit.decisions import CHANGED, GIVEN, REFUSED, WITHDRAWN
 from tests.support.sites.audit_logs import Site, read_entries, read_events, site_log
 from tests.support.sites.offers import NOW, PINNED, an_offer
 
+pytestmark = pytest.mark.promise
+
 NAME, UID = "digits.hospital-a", an_offer().task.uid
 LATER = an_offer({"uid": "5a5a5a5a-0000"})
 

@@ -109,6 +109,7 @@ def test_a_result_is_shown_as_its_receipt_leaves(tmp_path: Path, capsys) -> None
     assert row.endswith("Train, epsilon 2.500, samples 10, \\x1b[2Jloss 0.25")
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize(("event", "shown"), [("result", "2.288"), ("limit set", "2.28721")])
 def test_the_table_never_rounds_epsilon_down(event: str, shown: str) -> None:
     entry = {"number": 1, "time": "", "event": event, "epsilon": 2.28721}

@@ -94,6 +94,7 @@ async def test_the_pod_runs_like_the_agent_even_after_it_is_uninstalled(harness,
     assert spec["containers"][0]["image"] == "running"
 
 
+@pytest.mark.promise
 @pytest.mark.apiserver
 async def test_the_consent_holds_the_last_digest_and_a_copy_can_be_verified(
     agent, tmp_path: Path, monkeypatch, capsys

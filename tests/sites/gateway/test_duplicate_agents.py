@@ -74,6 +74,7 @@ def test_requests_without_an_id_neither_are_refused_nor_displace_an_agent(
         assert second.result(30)[0] == 423
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_a_clone_is_refused_both_ends_are_told_and_a_moved_agent_takes_over(tmp_path: Path) -> None:
     with coordinating(tmp_path / "run") as gateway:

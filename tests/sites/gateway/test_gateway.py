@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import os
+import select
 import subprocess
 import sys
 import time
@@ -84,9 +85,7 @@ def test_a_report_wakes_the_run(coordinator: Coordinator, north: str) -> None:
         report = {"state": "Pending", "reason": "ConsentMissing", "message": "no \ud800 answer"}
         answer = coordinator.ask(north, "PUT", f"offers/{offer.id}", body=json.dumps(report))
         assert answer.status == 204
-        began = time.monotonic()
-        signals.wait(20)
-        assert time.monotonic() - began < 20
+        assert select.select([signals._pipe[0]], [], [], 60)[0], "no signal has arrived"
     wanted = Progress(reason="ConsentMissing", message="no ? answer")
     assert coordinator.progress(offer) == wanted
 

@@ -67,6 +67,7 @@ async def progress(harness: ControllerHarness, name: str) -> Progress:
     return read_progress((await harness.jobs())[name])
 
 
+@pytest.mark.release
 async def test_the_update_of_a_site_is_accepted_although_the_gateway_was_killed(
     harness, gateway, tmp_path
 ):
@@ -100,6 +101,7 @@ async def test_the_update_of_a_site_is_accepted_although_the_gateway_was_killed(
     assert gateway.peak < 150 * 2**20
 
 
+@pytest.mark.release
 async def test_a_silent_site_is_away_until_it_asks_again(harness, gateway, tmp_path):
     async def says(state: str, reason: str) -> bool:
         found = await progress(harness, NORTH)
@@ -179,6 +181,7 @@ async def test_an_offer_of_another_version_fails(harness, gateway):
     await until(has_failed)
 
 
+@pytest.mark.release
 async def test_a_gateway_without_its_role_answers_503_until_it_has_the_role(harness, gateway):
     path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{harness.namespace}/roles/gateway"
     role = await harness.api.request("GET", path)
@@ -225,6 +228,7 @@ async def test_a_sites_only_key_can_be_revoked(harness, gateway, kubectl):
     assert gateway.ask("north", "GET", "offers").status == 401
 
 
+@pytest.mark.release
 async def test_the_site_shows_when_a_second_agent_was_refused(gateway):
     def ask(agent: str, after: str = "") -> Any:
         return gateway.ask(

@@ -107,6 +107,7 @@ def test_a_site_is_busy_until_it_confirms_a_listing_without_work_or_resident_scr
         assert poll.result().json["resident"] == [coordinator.uid]
 
 
+@pytest.mark.thorough
 def test_sites_are_woken_for_the_end_but_not_for_each_phase_of_a_round(tmp_path: Path) -> None:
     board = NoticeBoard(tmp_path)
     assert board.list_notices("north") is None

@@ -16,6 +16,8 @@ from tests.support.sites.offers import NOW
 from tests.support.sites.owner_page import NAME, OwnedSite, render_live, site, write_file
 from tests.support.sites.privacy_limits import offer
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["agent", "site"]  # fixtures
 
 RECORD = "Ada Byron has gout"

@@ -78,6 +78,7 @@ async def test_the_page_has_the_claim_or_says_why_not(agent, tmp_path, monkeypat
     assert not copy.exists()
 
 
+@pytest.mark.release
 async def test_a_site_that_has_joined_has_a_default_identity(agent) -> None:
     server, spec = KubeClient(agent.harness.namespace, agent.admin), a_consent().spec
     store = ClusterConsentStore(server)

@@ -16,6 +16,8 @@ from tests.support.sites.offers import NOW
 from tests.support.sites.owner_page import SEALED, SEALING, UID, OwnedSite, site
 from tests.support.sites.privacy_limits import BUDGET, offer
 
+pytestmark = pytest.mark.promise
+
 __all__ = ["site"]  # a fixture
 
 OTHER = "5f0c1d2e-0000"
@@ -30,6 +32,7 @@ def judge(site: OwnedSite) -> list[str]:
     return [finding.verdict for finding in terms.judge_sent(sent, spent)]
 
 
+@pytest.mark.thorough
 def test_a_sealed_private_training_shows_the_epsilon_of_the_ledger(site: OwnedSite) -> None:
     site.command("limit", 8)
     for number in (1, 2):
@@ -49,6 +52,7 @@ def test_a_sealed_private_training_shows_the_epsilon_of_the_ledger(site: OwnedSi
     assert "0.123" not in said
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("task", "receipt"),
     [

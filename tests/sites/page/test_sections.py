@@ -28,6 +28,7 @@ from tests.support.sites.privacy_limits import BUDGET, offer
 __all__ = ["site"]  # a fixture
 
 
+@pytest.mark.thorough
 def test_a_training_moves_from_waiting_through_running_to_a_result(site: OwnedSite) -> None:
     assert "Nothing waits" in site.read("waiting")
     site.consents.check(offer(budget=BUDGET), NOW)
@@ -116,6 +117,7 @@ def test_a_training_without_a_model_is_listed(site: OwnedSite, phase: str, said:
     assert said in site.read("results")
 
 
+@pytest.mark.thorough
 def test_a_long_log_is_cut_but_counted_and_verified_whole(site: OwnedSite, monkeypatch) -> None:
     monkeypatch.setattr(audit, "LINES_LIMIT", 2)
     for number in range(1, 6):

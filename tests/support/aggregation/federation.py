@@ -57,13 +57,13 @@ def read_tensors(path: Path) -> dict[str, np.ndarray]:
 class Ended:
     """The exit code, message and output of a process that has ended.
 
-    seconds: processor time that the process used.
+    bytes_read: what the process and its children have read, which only Linux counts.
     """
 
     code: int
     message: Message | None
     output: str
-    seconds: float = 0.0
+    bytes_read: int = 0
 
 
 @dataclass
@@ -225,7 +225,7 @@ def run(
         message = Path(folder) / "message"
         variables = environment(root, message, threads)
         variables["FEDTRAIN_TASK"] = task if isinstance(task, str) else encode_task(task)
-        before = sum(os.times()[2:4])
+        before = count_bytes_read()
         ended = subprocess.run(
             [sys.executable, *program],
             env=variables,
@@ -235,9 +235,15 @@ def run(
             timeout=120,
             check=False,
         )
-        seconds = sum(os.times()[2:4]) - before
+        bytes_read = count_bytes_read() - before
         left = Message.decode(message.read_text()) if message.exists() else None
-    return Ended(ended.returncode, left, ended.stdout, seconds)
+    return Ended(ended.returncode, left, ended.stdout, bytes_read)
+
+
+def count_bytes_read() -> int:
+    """The bytes that this process and all children that it has waited for have read."""
+    counters = Path("/proc/self/io")
+    return int(counters.read_text().split()[1]) if counters.exists() else 0
 
 
 @pytest.fixture(scope="session")

@@ -62,7 +62,7 @@ def fuzz(seconds: float, seed: int, numbers: range, keep: Path) -> int:
             faulthandler.cancel_dump_traceback_later()
         shutil.rmtree(root)
         now = time.monotonic()
-        if now - said > 5 or now - began > seconds:
+        if now - said > 5 or now - began > seconds or number == numbers[-1]:
             said = now
             print(progress(verdicts, now - began), flush=True)
         if now - began > seconds:

@@ -122,15 +122,11 @@ def forged(federation: Federation, name: str, codec: Document | None = None) -> 
 class Outcome:
     """An aggregation's result. verdicts, sentences: participant → the verdict on its update, and
     the explanation of a refusal. tensors: each published file's bytes.
-
-    seconds: processor time of the aggregator and its child processes, which depends less on the
-    machine's load.
     """
 
     verdicts: Mapping[str, str]
     sentences: Mapping[str, str]
     tensors: Mapping[str, bytes]
-    seconds: float
 
 
 @dataclass
@@ -163,7 +159,6 @@ class Attack:
 
     def aggregate(self, **said: Any) -> Outcome:
         self.runs += 1
-        began = sum(os.times()[:4])
         with unprivileged(), interrupted(HANGING):
             message = self.federation.aggregate(output=global_folder(1, self.runs), **said)
         return Outcome(
@@ -173,7 +168,6 @@ class Attack:
                 for entry in self.federation.manifest(self.runs).rejected
             },
             tensors=published(self.federation.root, self.runs),
-            seconds=sum(os.times()[:4]) - began,
         )
 
     def wrong(self, outcome: Outcome) -> list[str]:
