@@ -178,3 +178,25 @@ def test_a_command_imports_no_other_command(command, modules):
     loaded = subprocess.run(words, env={"PYTHONPATH": paths}, capture_output=True, text=True).stderr
     assert re.findall(r"fedoperator\.cli\.commands\.(\w+)", loaded) == modules
     assert ("pydantic" in loaded.split()) == bool(modules)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("words", "missing", "extra"),
+    [
+        ("fedtrain.verify . --roster=roster.json", "cryptography", "signing"),
+        ("fedtrain.recipes.sft", "torch", "recipes"),
+    ],
+)
+def test_a_program_that_a_command_starts_names_its_extra(tmp_path, words, missing, extra):
+    (tmp_path / "sitecustomize.py").write_text(f"import sys; sys.modules[{missing!r}] = None")
+    ended = subprocess.run(
+        [sys.executable, "-m", *words.split()],
+        cwd=tmp_path,
+        env={"PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT / 'trainer'}"},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert (ended.returncode, len(ended.stderr.splitlines())) == (1, 1)
+    assert f"the extra [{extra}]" in ended.stderr

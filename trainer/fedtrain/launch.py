@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequenc
 from dataclasses import replace
 from pathlib import Path
 
+from fedtrain.common import installation
 from fedtrain.contract import (
     BASE_ENV,
     BASE_HUB_ENV,
@@ -147,6 +148,8 @@ def _run(
                 code = process.run(command)
         except OSError as error:
             message = f"{command[0]!r} cannot be started: {error.strerror or error}"
+            if command[0] == "torchrun":
+                message += f"; {installation.name_extra('it', 'torch')}"
             raise ContractError("CommandNotFound", message) from error
         if node == 0 and trial_notes.is_trial():
             trial_notes.record_end(process.tail())

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from fedtrain.common import installation
 from fedtrain.contract import MANIFEST_FILE, SERVER_FILE, join_digest, split_digest
 from fedtrain.files import model_config
 from fedtrain.files.digest import algorithm_of
@@ -135,4 +136,5 @@ def _open_state(folder: Path) -> ModelFiles | None:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with installation.guard("--roster"):
+        sys.exit(main())

@@ -138,6 +138,10 @@ class Machine:
         yield from strategy_check.find_problems(spec, self.scripts, inherited_env())
         if spec.recipe and spec.parties and (problem := _describe_missing_libraries()):
             yield problem
+        if any(party.name in spec.key_holders for party in spec.participants):
+            problem = installation.describe_missing("a key holder", "cryptography")
+            if problem:
+                yield problem
         requests = gpu_sharing.list_requests(spec, len(self.gpus))
         yield from (request.refusal for request in requests if request.refusal)
         for name, claim in _model_claims(spec):
