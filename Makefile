@@ -164,9 +164,9 @@ test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulate
 RELEASE_PARTS = tests cluster lowest newest older newer
 GANG = tests/controller/test_gang_scheduling.py
 TESTED_FILE = .tested
-# Records the test files that have passed, until all parts have.
+# Records the test files that have passed, until all parts that were asked for have.
 PASSED_FOLDER = .pytest_cache/passed
-RESUME = --resume=$(PASSED_FOLDER)
+RESUME = --resume=$(PASSED_FOLDER)/$@
 TEST_RELEASE = $(TEST_UNFORKED) $(RESUME)
 # The checkout's commit, or nothing if a file differs from it.
 CLEAN_COMMIT = $(if $(shell git status --porcelain),,$(shell git rev-parse HEAD))
@@ -175,7 +175,7 @@ test-release: ## The remaining tests, and other versions of dependencies: hours;
 	$(MAKE) $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS)))
 	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
 	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
-	$(if $(PART),,rm -rf $(PASSED_FOLDER))
+	rm -rf $(addprefix $(PASSED_FOLDER)/test-release-,$(or $(PART),$(RELEASE_PARTS)))
 test-release-tests: tools proxies $(KERNEL)
 	$(TEST_RELEASE) -n 2 -m "release and not cluster" $(FORKING)
 	$(TEST_RELEASE) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
@@ -185,25 +185,31 @@ test-release-cluster: tools
 # Warnings that old packages cause in each other: torch 2.9 and matplotlib 3.9.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
+# Files whose release tests also depend on the versions of libraries, or on that of Kubernetes.
+OF_LIBRARIES = tests/tracking/test_mlflow.py tests/hf/test_other_tools.py tests/recipes/test_templates.py
+OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py remote_jobs.py volumes.py) \
+	tests/sites/*/test_kubernetes*.py
 # A test that hangs prints its stack and fails after 15 minutes.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-	$(PYTEST) $(RESUME) -n 2 $(WARNINGS_$*) -m "$(ALONE)" \
+	$(PYTEST) $(RESUME) -n 2 $(WARNINGS_$*) \
 	-o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
 test-release-lowest test-release-newest: test-release-%: tools # with the oldest and the newest dependencies
-	$(TEST_VERSIONS) $(FORKING)
-	$(TEST_VERSIONS) $(addprefix --ignore=,$(FORKING)) \
+	$(TEST_VERSIONS) -m "$(ALONE)" $(FORKING)
+	$(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
+	$(TEST_VERSIONS) -m "$(ALONE)" $(addprefix --ignore=,$(FORKING)) \
 		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
 test-release-older: tools # tests with an API server, on the oldest supported Kubernetes
 	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
 		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
-	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 2 -m "apiserver and release" tests/api \
+	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 2 -m "apiserver and release" tests/api $(OF_KUBERNETES) \
 		--ignore=tests/api/test_random_trainings_finish.py
 test-release-newer: tools # tests with an API server and gang scheduling, on the newest Kubernetes
 	FEDTRAIN_KUBERNETES=1.37 $(PYTHON) -m devcluster binary helm # or the tests of the chart are skipped
 	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 0 $(GANG)
 	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 3 -m "apiserver and not cluster and not release"
-	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 2 -m "apiserver and release and not cluster" tests/api tests/chart
+	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 2 -m "apiserver and release and not cluster" tests/api \
+		tests/chart $(OF_KUBERNETES)
 
 MINUTES ?= 60
 .PHONY: soak
@@ -221,6 +227,7 @@ SOAK_PARTS = fuzz crashes mixes outages
 .PHONY: nightly $(addprefix nightly-,$(RELEASE_PARTS) $(SOAK_PARTS))
 nightly: $(addprefix nightly-,$(or $(PART),$(RELEASE_PARTS) $(SOAK_PARTS)))
 $(addprefix nightly-,$(RELEASE_PARTS)): nightly-%: test-release-%
+	rm -rf $(PASSED_FOLDER)/$<
 $(addprefix nightly-,$(SOAK_PARTS)): nightly-%:
 	$(MAKE) soak SEARCHES="$(SEARCHES_$*)"
 

@@ -23,7 +23,8 @@ import pytest
 from fedtrain.contract import AggregateTask, encode_task, global_folder
 from tests.support.tiers import for_release, some
 
-pytestmark = pytest.mark.system  # as root, the tests create control groups
+# As root, the tests create control groups.
+pytestmark = [pytest.mark.system, pytest.mark.real_python]
 
 MIB = 1024 * 1024
 PROMISED = 512 * MIB

@@ -1,7 +1,6 @@
 """Kills the operator at one in thirty possible points; each training must come to the same end.
 
-`make test-release` plays all scenarios. `make soak` tries the other points, and adds double crashes
-and mixes of faults.
+`make soak` tries the other points, and adds double crashes and mixes of faults.
 """
 
 import pytest

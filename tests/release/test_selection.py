@@ -174,14 +174,14 @@ def test_release_tests_print_a_failure_at_once_and_resume(tmp_path: Path, monkey
         subprocess.run(["git", *words], cwd=tmp_path, check=True, capture_output=True)
     passing, failing = "def test(): pass", "def test(): assert 6 * 7 == 41"
 
-    def run(test_a: str = passing) -> str:
+    def run(*options: str, test_a: str = passing) -> str:
         modules = {"test_a": test_a, "test_b": failing, "test_c": INTERRUPTED}
-        return run_pytest(tmp_path, "--resume=.pytest_cache/passed", **modules)
+        return run_pytest(tmp_path, "--resume=.pytest_cache/passed", *options, **modules)
 
     with monkeypatch.context() as patch:
         patch.setenv("INTERRUPT", "1")
         assert "assert (6 * 7) == 41" in run()
-    said = run()
+    said = run("-n1", "--dist=loadfile")
     assert "1 failed, 2 passed" in said
     assert "PASSED test_a.py" not in said
     assert "1 failed, 3 passed" in run(test_a=f"{passing}  # changed")

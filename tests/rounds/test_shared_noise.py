@@ -61,6 +61,7 @@ def test_a_recipe_brings_the_default_of_the_aggregators_learning_rate(changes, r
     assert task.strategy["learningRate"] == rate
 
 
+@pytest.mark.promise
 def test_the_constant_in_a_receipt_is_never_shown_as_samples_or_weights() -> None:
     cluster = a_shared_cluster(rounds=1).in_round(1).succeed_all(Role.TRAIN)
     filled = {"filled": {"north": {"samples": 1}}}
@@ -77,6 +78,7 @@ def test_the_constant_in_a_receipt_is_never_shown_as_samples_or_weights() -> Non
     assert "weighted by" not in text
 
 
+@pytest.mark.promise
 def test_the_report_and_describe_state_the_condition_of_the_guarantee() -> None:
     cluster = a_shared_cluster(rounds=1).run_to_end()
     rounds = list(cluster.rounds.values())

@@ -75,6 +75,7 @@ def replace_model(trained, number):
     rewrite(trained, number, digest=read_manifest(trained, 8).digest)
 
 
+@pytest.mark.promise
 @pytest.mark.thorough
 def test_ten_rounds_lead_back_to_the_initial_model(trained, capsys):
     folder = trained.root / trained.model.path
@@ -86,6 +87,7 @@ def test_ten_rounds_lead_back_to_the_initial_model(trained, capsys):
     assert not (trained.root / "global/4").exists()
 
 
+@pytest.mark.promise
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("file", "at"),
@@ -109,12 +111,14 @@ def test_one_changed_byte_is_found_and_its_file_is_named(trained, file, at, caps
     assert str(path if path.suffix == ".json" else path.parent) in said
 
 
+@pytest.mark.promise
 def test_a_replaced_model_is_not_the_one_that_the_next_round_signed(trained, capsys):
     replace_model(trained, 9)
     assert run_verify(trained) == 1
     assert str(trained.root / "global/9/1" / MANIFEST_FILE) in capsys.readouterr().err
 
 
+@pytest.mark.promise
 @pytest.mark.parametrize("signatures", ["kept", "removed"])
 def test_a_replaced_model_cannot_be_hidden_in_the_next_manifest(trained, signatures, capsys):
     replace_model(trained, 9)
@@ -124,6 +128,7 @@ def test_a_replaced_model_cannot_be_hidden_in_the_next_manifest(trained, signatu
     assert str(trained.root / "global/10/1" / MANIFEST_FILE) in capsys.readouterr().err
 
 
+@pytest.mark.promise
 def test_a_replaced_model_cannot_hide_behind_the_manifest_of_a_pruned_one(trained, capsys):
     folder = trained.root / "global/9/1"
     shutil.copy(folder / MANIFEST_FILE, trained.root / "global/lineage/9-1.json")
@@ -134,17 +139,20 @@ def test_a_replaced_model_cannot_hide_behind_the_manifest_of_a_pruned_one(traine
     assert str(folder / MANIFEST_FILE) in capsys.readouterr().err
 
 
+@pytest.mark.promise
 def test_a_trained_model_cannot_pose_as_the_initial_one(trained):
     rewrite(trained, 10, base=None, accepted=())
     assert run_verify(trained) == 1
 
 
+@pytest.mark.promise
 def test_a_replaced_last_model_passes_and_is_reported_as_unsigned(trained, capsys):
     replace_model(trained, 10)
     assert run_verify(trained) == 0
     assert "No signature covers the model of round 10." in capsys.readouterr().out
 
 
+@pytest.mark.promise
 def test_a_missing_manifest_is_not_taken_for_an_abandoned_round(trained):
     (trained.root / "global/lineage/5-1.json").unlink()
     assert run_verify(trained) == 1
@@ -169,6 +177,7 @@ def test_abandoned_rounds_leave_gaps_in_the_lineage(federation):
     assert run_verify(one) == 0
 
 
+@pytest.mark.promise
 @pytest.mark.thorough
 def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, capsys):
     one = federation(NAMES, SHAPES, holders=2)
@@ -185,6 +194,7 @@ def test_a_round_whose_sum_was_refused_signs_no_model(federation, monkeypatch, c
     assert "No signature covers the model of round 3 or round 1." in said
 
 
+@pytest.mark.promise
 def test_a_lineage_in_which_every_sum_is_called_refused_proves_nothing(federation, capsys):
     one = federation(NAMES, SHAPES, holders=2)
     one.run_round(updates(NAMES, SHAPES))
@@ -196,6 +206,7 @@ def test_a_lineage_in_which_every_sum_is_called_refused_proves_nothing(federatio
     assert verify.main([str(one.root / "global/0/1"), f"--roster={roster_file(one)}"]) == 0
 
 
+@pytest.mark.promise
 def test_an_exchanged_key_is_noticed(trained):
     other = SecretKey.generate("west")
     keys = [trained.identities[name].key.public for name in NAMES[:2]]
@@ -204,6 +215,7 @@ def test_an_exchanged_key_is_noticed(trained):
         list(trace_lineage(trained.root / trained.model.path, roster))
 
 
+@pytest.mark.promise
 def test_an_update_signed_with_another_key_is_noticed(federation):
     one = federation(NAMES, SHAPES, sealed=False)
     given = updates(NAMES, SHAPES)
@@ -218,6 +230,7 @@ def test_an_update_signed_with_another_key_is_noticed(federation):
         list(trace_lineage(one.root / one.model.path, one.roster))
 
 
+@pytest.mark.promise
 def test_manifests_of_unsigned_rounds_have_no_new_fields(federation):
     one = federation(NAMES, SHAPES, sealed=False)
     manifest = json.loads((one.root / one.model.path / MANIFEST_FILE).read_text())

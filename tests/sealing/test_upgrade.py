@@ -60,6 +60,7 @@ def test_the_training_continues_and_its_whole_lineage_verifies(released, capsys)
     assert capsys.readouterr().out.count("updates signed by east, north, south, west") == 4
 
 
+@pytest.mark.promise
 def test_a_holder_still_knows_which_set_it_has_opened(released):
     released.gather(NAMES, number=3, attempt=2)  # the same set, to the byte
     released.open("north", ["south", "east"], number=3, attempt=2, n=2)

@@ -55,6 +55,7 @@ def an_adapter():
     return peft.get_peft_model(sft.a_model(), config)
 
 
+@pytest.mark.promise
 def test_a_trainers_round_is_fedadam_on_the_pooled_clipped_gradients(
     sharing, tmp_path, monkeypatch
 ):
@@ -97,6 +98,7 @@ def recipe(sharing, tmp_path, monkeypatch):
     return begin
 
 
+@pytest.mark.promise
 def test_a_recipes_round_is_fedadam_on_the_pooled_clipped_gradients(recipe, tmp_path):
     sft.a_model().save_pretrained(tmp_path / "base")
     sft.a_tokenizer().save_pretrained(tmp_path / "base")

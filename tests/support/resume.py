@@ -32,17 +32,26 @@ def identify_run(config: pytest.Config) -> str:
     return digest.hexdigest()[:16]
 
 
+def read_record(record: Path) -> tuple[str, set[str]]:
+    """The record's path and its files, in types that can be sent to a worker."""
+    record.parent.mkdir(parents=True, exist_ok=True)
+    record.touch()
+    return str(record.absolute()), set(record.read_text().splitlines())
+
+
 class Resume:
     """Under pytest-xdist, the workers record their files, and the main process prints."""
 
     def __init__(self, config: pytest.Config, folder: Path) -> None:
         self._config = config
-        folder.mkdir(parents=True, exist_ok=True)
-        self._record = folder / identify_run(config)
-        self._record.touch()
-        self._passed = set(self._record.read_text().splitlines())
+        # All workers must collect the same tests, also one that later replaces a crashed one.
+        given = getattr(config, "workerinput", {}).get("resume")
+        self._record, self._passed = given or read_record(folder / identify_run(config))
         self._waiting = Counter[Path]()
         self._failed: set[Path] = set()
+
+    def pytest_configure_node(self, node) -> None:
+        node.workerinput["resume"] = (self._record, self._passed)
 
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         return str(collection_path) in self._passed or None
@@ -60,7 +69,7 @@ class Resume:
         if report.when == "teardown":
             self._waiting[item.path] -= 1
             if not self._waiting[item.path] and item.path not in self._failed:
-                with self._record.open("a") as record:
+                with open(self._record, "a") as record:
                     record.write(f"{item.path}\n")
         return report
 

@@ -97,7 +97,7 @@ def test_tensorboard_is_shown_the_same(tracked: Federation) -> None:
     assert [step for step, _ in shown[run_data.STEP_MARKER]] == [0, 1, 2]
 
 
-@for_release  # `.ci/run` kills a tracker in test_tracker.py
+@for_release
 def test_sent_rounds_are_not_sent_again(tracked: Federation, client: Any, server: str) -> None:
     before = everything(client, "lines")
     process = track(tracked.out, "--mlflow", server)

@@ -14,7 +14,7 @@ from tests.support.sites.cluster_gateway import account, gateway, offered, until
 
 __all__ = ["account", "agent", "coordinator", "gateway"]
 
-pytestmark = [pytest.mark.apiserver, pytest.mark.release]
+pytestmark = [pytest.mark.apiserver]
 
 
 async def test_the_gateway_offers_and_sends_the_model_that_the_cluster_has_fetched(
@@ -35,6 +35,7 @@ async def test_the_gateway_offers_and_sends_the_model_that_the_cluster_has_fetch
         assert gateway.ask("north", "GET", "offers", offer.id, "base", file).data == content
 
 
+@pytest.mark.promise
 async def test_the_agent_downloads_the_model_and_its_job_mounts_only_that(agent):
     base = agent.coordinator.base(FILES)
     offer = agent.coordinator.offer("north", agent.coordinator.model(), base=base, image=IMAGE)
