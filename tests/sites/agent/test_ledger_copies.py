@@ -199,7 +199,9 @@ def test_an_uncharged_failure_is_reported_only_if_no_step_can_have_run(site: Led
     assert report(site, new, NOT_FINITE).reason == "NotFinite"
 
 
-@pytest.mark.parametrize(("program", "rounds"), [(sys.executable, 1), ("/bin/sh", 2)])
+@pytest.mark.parametrize(
+    ("program", "rounds"), [(sys.executable, 1), ("/bin/sh", 2)], ids=["python", "sh"]
+)
 def test_a_failure_before_the_loop_is_free_in_the_launchers_python(site, program, rounds) -> None:
     site.train(site.start())
     site.end_tasks()
