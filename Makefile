@@ -148,7 +148,7 @@ SLOW = (thorough or processes) and not smoke and $(PYTHON_ONLY)
 .PHONY: test-slow
 test-slow: $(KERNEL) ## A part of .ci/run: the other tests that need only Python
 	$(TEST) -n 2 -m "$(SLOW)" $(FORKING)
-	$(TEST) -n 2 -m "$(SLOW)" $(addprefix --ignore=,$(FORKING))
+	$(TEST) -n 3 -m "$(SLOW)" $(addprefix --ignore=,$(FORKING))
 
 .PHONY: test-cluster
 test-cluster: tools $(KERNEL) ## A part of .ci/run: the tests that need Debian, root and Go

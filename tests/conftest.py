@@ -118,7 +118,6 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(20_000)  # the simulators make many objects, but few cycles
     gc.enable()
 
 

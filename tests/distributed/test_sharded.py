@@ -56,11 +56,11 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="module")
 def two_ranks(tmp_path_factory: pytest.TempPathFactory, forkrun: Any) -> Path:
-    """The folder into which two ranks wrote their results for eight random models and for all
+    """The folder into which two ranks wrote their results for four random models and for all
     failures.
     """
     folder = tmp_path_factory.mktemp("two")
-    run(forkrun(2, PROGRAM, folder, "failures", *range(8)))
+    run(forkrun(2, PROGRAM, folder, "failures", *range(4)))
     return folder
 
 
@@ -74,7 +74,7 @@ def test_two_ranks_publish_and_load_what_a_plain_process_does(
 @for_release  # forkrun hangs with four ranks of this program, cause unknown; torchrun does not
 def test_four_ranks_publish_and_load_what_a_plain_process_does(tmp_path: Path, small: None) -> None:
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=4"]
-    run([*torchrun, str(PROGRAM), str(tmp_path), *map(str, range(8, 24))])
+    run([*torchrun, str(PROGRAM), str(tmp_path), *map(str, range(4, 24))])
     for seed, told in json.loads((tmp_path / "told.json").read_text()).items():
         assert told == random_models.life(tmp_path / f"plain-{seed}", int(seed)), seed
 

@@ -23,9 +23,8 @@ from tests.support.e2e import (
     record_of,
     wait_until,
 )
-from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 
 def started(*words: object) -> subprocess.Popen[str]:
@@ -60,7 +59,6 @@ def status(seen: tuple[dict, str]) -> dict:
     return seen[0]
 
 
-@for_release
 def test_logs_are_followed_from_round_to_round(seen: tuple[dict, str]) -> None:
     assert seen[1].count("aggregate: aggregated 3 updates with FedAvg") == 2
 
@@ -76,7 +74,6 @@ def test_logs_are_those_of_the_newest_round_and_of_whom_is_asked_for(status: dic
     assert none.stderr.startswith("there are no logs of round 9; rounds with logs: ")
 
 
-@pytest.mark.release
 def test_logs_find_a_round_of_a_resident_pod_and_a_failure_after_the_end(installed: str) -> None:
     trouble = (
         'print("working on", rnd.number); '

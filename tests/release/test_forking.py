@@ -25,6 +25,7 @@ was_imported = "numpy" in sys.modules
 import numpy as np
 import fedtrain
 
+assert "torch" not in sys.modules
 os.write(int(sys.argv[1]), b"inherited")
 seen = [sys.argv, os.getcwd(), dict(os.environ), sys.path, os.umask(0), input()]
 print(json.dumps([was_imported, np.random.rand(), seen]))

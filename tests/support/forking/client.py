@@ -62,7 +62,7 @@ def _stand_in(
     # The fork may run before this process knows its pid, so signals wait until then.
     mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, numbers)
     try:
-        server = _connect(sockets, kind, programs.select_variables(environment))
+        server = _connect(sockets, kind, programs.select_variables(kind, environment))
         server.sendmsg([marshal.dumps(request)], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, rights)])
         pid = marshal.loads(server.recv(64))
         for number in numbers.difference(_NOT_FORWARDED):

@@ -2,8 +2,8 @@
 
 import os
 
-_LIBRARY = ("fedtrain.participant.loop", "fedtrain.participant.reset", "numpy.random")
-_TORCH = (*_LIBRARY, "torch._dynamo", "fedtrain.models.torch_module")  # optimizers need _dynamo
+_LIBRARY = ("fedtrain.participant.loop", "numpy.random")
+_TORCH = (*_LIBRARY, "torch._dynamo", "fedtrain.participant.reset")  # optimizers need _dynamo
 _TRANSFORMERS = (*_TORCH, "peft", "transformers.models.llama.modeling_llama")
 
 IMPORTS = {
@@ -33,6 +33,7 @@ IMPORTS = {
 
 _MODULES = {
     "fedoperator.cli": "operator",
+    "fedoperator.cli.main": "operator",
     "fedtrain.launch": "launcher",
     "fedtrain.aggregation": "numpy",
     "fedtrain.export": "numpy",
@@ -53,10 +54,15 @@ _SCRIPTS = {
 }
 """The heaviest package that a script imports at its top level decides on its server."""
 
-_READ_AT_IMPORT = (
-    *("ACCELERATE_", "ATEN_", "CUDA_", "HF_", "HOME", "LANG", "LC_", "MKL_", "OMP_", "OPENBLAS_"),
-    *("PYTHON", "PYTORCH_", "SSL_", "TORCH_", "TQDM_", "TRANSFORMERS_", "TZ", "XDG_"),
-)
+_READ_BY_PYTHON = ("LANG", "LC_", "MKL_", "OMP_", "OPENBLAS_", "PYTHON", "SSL_", "TZ")
+_READ_BY_TORCH = (*_READ_BY_PYTHON, "ATEN_", "CUDA_", "PYTORCH_", "TORCH_LOGS")
+_READ_BY_ALL = (*_READ_BY_TORCH, "ACCELERATE_", "HF_", "HOME", "TQDM_", "TRANSFORMERS_", "XDG_")
+_READ_AT_IMPORT = {
+    "operator": (*_READ_BY_PYTHON, "KUBECONFIG"),
+    "torch": _READ_BY_TORCH,
+    "transformers": _READ_BY_ALL,
+    "recipes": _READ_BY_ALL,
+}
 """Prefixes of the variables that a fork would set too late, so each set of values has a server."""
 _APPLIED_BY_SERVER = ("PYTHONPATH", "PYTHONUNBUFFERED")
 OPTIONS = ("-P", "-u")
@@ -94,10 +100,11 @@ def _choose_for_script(path: str) -> str | None:
     return next((kind for package, kind in _SCRIPTS.items() if package in imported), None)
 
 
-def select_variables(environment: dict[str, str]) -> dict[str, str]:
+def select_variables(kind: str, environment: dict[str, str]) -> dict[str, str]:
     """The variables with which the server must be started."""
+    prefixes = _READ_AT_IMPORT.get(kind, _READ_BY_PYTHON)
     return {
         name: value
         for name, value in sorted(environment.items())
-        if name.startswith(_READ_AT_IMPORT) and name not in _APPLIED_BY_SERVER
+        if name.startswith(prefixes) and name not in _APPLIED_BY_SERVER
     }

@@ -215,6 +215,7 @@ def main(kind: str, fd: str) -> None:
     for path in os.environ["PYTHONPATH"].split(os.pathsep):
         sys.path.remove(path)  # each fork has the paths of its client
     Server(socket.socket(fileno=int(fd))).serve()
+    os._exit(0)  # or Triton would report its frozen objects as leaks
 
 
 if __name__ == "__main__":
