@@ -125,6 +125,7 @@ def rate(self): return 1.0
 def step(self, base, delta, slots): return base + self.rate * delta"""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("body", "twin"),
     [(MEDIAN, "Median"), (KRUM, "Krum"), (SWAPS, "FedAvg"), (NAMESAKE, "FedAvg")],

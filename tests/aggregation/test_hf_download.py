@@ -100,6 +100,7 @@ def test_the_files_are_published_once_and_a_second_attempt_reports_the_same(hub,
     assert run(tmp_path, hub, None) == (0, first)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("pinned", [{}, {"digest": EARLY_DIGEST}])
 def test_a_digest_that_an_earlier_version_pinned_keeps_its_files(hub, tmp_path, pinned):
     code, said = run(tmp_path, hub, None, name="org/speech", **pinned)

@@ -192,6 +192,7 @@ def test_a_device_is_refused(place: Path, without_the_hostile: Make, case: Case)
     assert outcome.tensors == without_the_hostile({"name": "FedAvg"})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("strategy", KINDS, ids=[one["name"] for one in KINDS])
 def test_an_odd_but_valid_update_counts_like_the_usual_form(
     place: Path, tensors: Any, strategy: Mapping[str, Any]
@@ -231,6 +232,7 @@ def test_the_largest_valid_updates_give_a_finite_model(
             assert np.abs(array).max(initial=0) <= 2 * LARGEST, name
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("base", [0.0, 2.0**81, float(np.finfo(np.float32).max)])
 def test_the_largest_updates_do_not_move_a_model_of_their_size(
     a_federation: Make, base: float

@@ -122,6 +122,7 @@ def test_a_named_library_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert type(create_sum("Float32")) is CompiledSum
 
 
+@pytest.mark.release
 @needs_a_compiler
 @pytest.mark.parametrize("missing", [["avx512f"], ["avx512f", "avx2"]])
 def test_processors_with_shorter_vectors_give_the_same_bits(
@@ -140,6 +141,7 @@ def test_processors_with_shorter_vectors_give_the_same_bits(
     assert (tmp_path / "libkernel.so").exists()
 
 
+@pytest.mark.release
 @needs_a_compiler
 @pytest.mark.parametrize(
     "product", ["value[j] * weight", "(Floats)(words << 16) * weights[k]", "sizes[j]"]

@@ -101,6 +101,7 @@ def test_a_run_after_a_kill_at_any_point_publishes_the_same_bytes(
     assert again.message.result["verdicts"] == "...a"
 
 
+@pytest.mark.real_python
 @pytest.mark.parametrize("point", some(range(1, 6), of=2))
 def test_sigterm_ends_it_promptly_and_leaves_nothing_behind(
     prepared: tuple[Any, int, str], point: int
@@ -113,6 +114,7 @@ def test_sigterm_ends_it_promptly_and_leaves_nothing_behind(
     assert list((copy.root / "global").glob("1/*")) == []
 
 
+@pytest.mark.release
 def test_leftovers_of_a_dead_aggregation_are_removed_by_the_next_number(
     prepared: tuple[Any, int, str],
 ) -> None:

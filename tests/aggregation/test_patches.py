@@ -52,6 +52,7 @@ def list_folders(training):
     return sorted(path.name for path in (training.root / contract.PATCHES_FOLDER).iterdir())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("strategy", some(STRATEGIES, of=5))
 def test_every_strategy_gives_the_model_of_the_naive_twin(tmp_path, strategy):
     training = PatchedTraining(tmp_path / "x", participants=7, strategy={"name": strategy})

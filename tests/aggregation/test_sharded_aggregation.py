@@ -151,6 +151,7 @@ def test_any_number_of_shards_gives_the_model_of_one_process(
     assert one == other
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize("said", [{"norm_bound": 0.05}, {"precision": "Exact"}])
 def test_measured_weightings_are_the_same_in_shards(a_round: Make, said: dict[str, Any]) -> None:
@@ -159,6 +160,7 @@ def test_measured_weightings_are_the_same_in_shards(a_round: Make, said: dict[st
     assert in_shards(federation, 2, 2, **said).result["digest"] == alone.result["digest"]
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_the_safetensors_library_can_read_the_files_by_their_index(with_adam: Any) -> None:
     folder = with_adam.root / "global/1/2"
@@ -385,6 +387,7 @@ def test_a_process_without_a_shard_index_fails(a_round: Make) -> None:
     assert (code, message and message.reason) == (64, "BadTask"), output
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_more_shards_than_tensors_give_the_same_model(a_federation: Make) -> None:
     model = {"w": np.ones((3, 2), np.float32), "steps": np.array(4)}

@@ -78,6 +78,7 @@ def test_every_conditional_goes_both_ways_in_some_case(marked):
     assert marked.every - passed == set(), "nothing is rendered that way: add a case"
 
 
+@pytest.mark.release
 def test_marks_change_nothing(marked, helm):
     words = ("--namespace", NAMESPACE, "--skip-tests")
     plain = loaded(helm("template", RELEASE, CHART, *words))

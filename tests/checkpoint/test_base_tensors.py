@@ -215,6 +215,7 @@ def test_a_sharded_checkpoint_has_no_frozen_weight_and_resumes_without_shards(fe
     assert attempts.run(build_as_in_script())[0] == 2
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_a_checkpoint_of_the_last_release_resumes_to_the_same_bits(federation, tmp_path):
     attempts = Attempts(federation, build_as_in_script())

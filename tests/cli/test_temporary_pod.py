@@ -84,6 +84,7 @@ def test_a_pod_that_waits_names_the_cause(lab: Lab) -> None:
     assert "'controller' cannot be pulled; check --image" in temporary_pod.explain(server, pod)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_fetched", [False, True])
 def test_the_suggested_export_takes_a_frozen_base_from_the_cluster(
     lab: Lab, is_fetched: bool, monkeypatch

@@ -95,6 +95,7 @@ def measure_peaks(folder: Path, size: int) -> list[int]:
         tracemalloc.stop()
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_ten_times_the_bytes_need_no_more_memory_at_either_end(tmp_path: Path) -> None:
     size = receiver.WINDOW

@@ -159,6 +159,7 @@ async def terminate(harness: ControllerHarness) -> None:
     assert there["status"]["phase"] == "Terminating"
 
 
+@pytest.mark.release
 async def test_in_a_namespace_that_is_being_deleted_nothing_is_tried_in_vain_for_long(harness):
     await harness.apply(a_training([f"site-{n:03}" for n in range(40)], rounds=1))
     await harness.settle()

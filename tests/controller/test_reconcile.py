@@ -82,6 +82,7 @@ async def test_the_records_beyond_the_history_go_as_rounds_begin(harness):
     assert await _rounds_kept(harness) == [3, 4, 5]
 
 
+@pytest.mark.release
 async def test_a_shortened_history_deletes_all_records_beyond_it(harness):
     await harness.apply(a_training(rounds=6, history=9))
     while (await harness.status()).get("round", 0) < 5:

@@ -220,6 +220,7 @@ async def test_a_missing_permission_to_read_is_reported_in_the_status(harness, p
     assert (await harness.status())["phase"] == "Pending"
 
 
+@pytest.mark.release
 async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ago_it_was(harness):
     measured = {"metric": "accuracy", "mode": "Max"}
     await harness.apply(

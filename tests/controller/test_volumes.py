@@ -226,6 +226,7 @@ async def test_a_local_volume_is_made_on_the_tainted_node_of_the_trainers(cluste
         assert await cluster.finish(role, count) == {"gpu"}
 
 
+@pytest.mark.release
 async def test_the_exchange_is_made_on_the_node_of_the_uploaded_data(cluster):
     await cluster.add_node("large", cpu=64)
     await cluster.add_node("small", cpu=1)
@@ -312,6 +313,7 @@ async def test_a_training_that_needs_a_second_node_is_told_what_to_change(
     assert all(word in message for word in ("south", EXCHANGE, cluster.node("a"), field))
 
 
+@pytest.mark.release
 async def test_a_refused_access_mode_is_named_and_the_remedy_works(cluster):
     await cluster.add_node("a")
     await cluster.apply(on_disks(exchange=DISK | {"accessModes": ["ReadWriteMany"]}))

@@ -182,6 +182,7 @@ WRAPPERS = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("one_rank", "small")
 @settings(max_examples=8, deadline=None)
 @given(

@@ -189,7 +189,9 @@ def test_an_older_transformers_is_refused_only_for_the_merge_that_it_gets_wrong(
     assert ("MXFP4" in capsys.readouterr().err, out.exists()) == (is_refused, not is_refused)
 
 
-@pytest.mark.parametrize(("method", "said"), [("gptq", "gptq"), ("bitsandbytes", "needs bitsandbytes")])
+@pytest.mark.parametrize(
+    ("method", "said"), [("gptq", "gptq"), ("bitsandbytes", "needs bitsandbytes")]
+)
 def test_a_quantization_that_cannot_be_repeated_is_refused(
     a_training, tmp_path, mount, monkeypatch, method, said
 ):

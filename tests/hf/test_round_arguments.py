@@ -132,6 +132,7 @@ def own_optimizer(rate, *, scheduled=False, **options):
     return build
 
 
+@pytest.mark.release
 @BOTH
 @pytest.mark.parametrize("scheduled", [False, True])
 def test_a_change_reaches_the_scripts_own_optimizer(train, every, scheduled):
@@ -187,6 +188,7 @@ def test_a_change_inside_an_argument_or_in_a_copy_of_the_arguments_is_seen(train
     np.testing.assert_array_equal(train(None, changes=replace), train(None, {"learning_rate": 0.1}))
 
 
+@pytest.mark.release
 def test_changes_that_a_script_applies_or_reads_itself_keep_working(train):
     class Scaled(transformers.Trainer):
         def compute_loss(self, model, inputs, **_):

@@ -431,6 +431,7 @@ def handed_in_by_ranks(
     return north.update(task)
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.usefixtures("forked")
 def test_two_ranks_learn_what_one_process_does(north: Participant, tmp_path: Path) -> None:

@@ -153,6 +153,7 @@ def test_a_training_with_sites_gets_only_the_files_that_every_agent_accepts(
     )
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_a_training_of_an_earlier_version_keeps_its_files_also_offline(
     hub: Mirror, tmp_path: Path

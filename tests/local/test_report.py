@@ -249,6 +249,7 @@ def test_the_same_run_gives_the_same_bytes_in_every_process(lived: Any) -> None:
     assert first.stdout == second.stdout == (lived.folder / "linear.html").read_bytes()
 
 
+@pytest.mark.release
 def test_a_path_that_cannot_be_written_or_read_gives_a_clear_error(
     lived: Any, tmp_path: Path
 ) -> None:

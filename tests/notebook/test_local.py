@@ -157,6 +157,7 @@ def test_it_runs_from_any_thread(folder: Path, federation: Federation) -> None:
     assert signal.getsignal(signal.SIGINT) is handler
 
 
+@pytest.mark.release
 def test_a_folder_in_which_another_works_is_refused(folder: Path, federation: Federation) -> None:
     run = federation(trainer=SLEEPER).run("out")
     with pytest.raises(Refused, match="another `fedtrain run` is using"):

@@ -165,6 +165,7 @@ def test_a_training_that_began_without_the_row_keeps_its_tensors(site, capfd):
     assert "never trained, and this training's adapter" in "".join(capfd.readouterr())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("missing", "accuracy"), [(0, 1), (1, 0), (30, 0)])
 def test_a_record_that_was_cut_does_not_count_as_right(site, tmp_path, missing, accuracy):
     save_base(site)

@@ -146,6 +146,7 @@ def test_a_resident_pod_gives_it_no_hub_and_a_resident_script_refuses_it(site, r
     assert "fedtrain.launch" in str(raised.value)
 
 
+@pytest.mark.real_python
 def test_after_a_signal_only_its_own_next_attempt_finds_what_it_left(site):
     stopped = launch(site, a_task(site, Role.ALONE), HOW="wait")
     assert (stopped.code, stopped.message.reason) == (Exit.TRY_AGAIN, "Terminated")

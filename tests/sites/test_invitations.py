@@ -173,6 +173,7 @@ def test_a_site_that_crashes_after_each_of_its_writes_finishes(waiting, tmp_path
     assert manifest.load(str(waiting.file)).read_sites()["crashing"].public_key == public
 
 
+@pytest.mark.release
 def test_the_route_limits_size_and_rate_and_a_flood_keeps_no_other_site_out(waiting):
     token = waiting.invitations["noisy"].token
     assert waiting.ask("noisy", token, "join", " " * (MAX_BYTES + 1)) == 413

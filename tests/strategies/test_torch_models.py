@@ -28,7 +28,7 @@ from fedtrain.files.schema import Schema
 from fedtrain.strategies import STRATEGIES
 from tests.support.tiers import for_release
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.release]
 
 # Bulyan needs at least seven participants
 PARTICIPANTS = tuple(f"site-{number}" for number in range(7))

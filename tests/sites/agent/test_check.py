@@ -73,6 +73,7 @@ def start_check(agent) -> subprocess.Popen[bytes]:
     return process
 
 
+@pytest.mark.real_python
 @pytest.mark.promise
 def test_only_filler_leaves_the_site_and_the_training_is_still_not_allowed(agent):
     coordinator = agent.coordinator
@@ -153,6 +154,7 @@ def test_it_finds_too_little_disk_before_it_downloads_the_model(agent):
     assert "downloading" not in said
 
 
+@pytest.mark.real_python
 @pytest.mark.promise
 def test_the_first_participant_trains_a_model_of_its_own_and_shares_only_the_outcome(agent):
     coordinator = agent.coordinator
@@ -243,6 +245,7 @@ def test_a_script_without_a_step_within_the_limit_neither_passes_nor_is_reported
     assert read_consent(agent).spec.refuse is None
 
 
+@pytest.mark.real_python
 @pytest.mark.promise
 @pytest.mark.parametrize(
     "event", ["refusal", *(pytest.param(one, marks=for_release) for one in ("interrupt", "crash"))]

@@ -107,6 +107,7 @@ def test_the_loss_of_a_sealed_update_stays_whatever_the_file_and_the_consent_say
     assert (shared.step, shared.loss) == (3, None)
 
 
+@pytest.mark.real_python
 @pytest.mark.promise
 def test_with_a_budget_only_the_owner_sees_anything(agent, proxy, monkeypatch, capsys) -> None:
     budgeted = functools.partial(ParticipantTask, budget=BUDGET)

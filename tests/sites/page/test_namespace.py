@@ -25,7 +25,7 @@ from tests.support.sites.owner_page import OwnedSite, read_text
 
 __all__ = ["agent", "coordinator"]  # fixtures
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.release]
 
 
 async def test_the_page_has_the_claim_or_says_why_not(agent, tmp_path, monkeypatch, capsys) -> None:
@@ -78,7 +78,6 @@ async def test_the_page_has_the_claim_or_says_why_not(agent, tmp_path, monkeypat
     assert not copy.exists()
 
 
-@pytest.mark.release
 async def test_a_site_that_has_joined_has_a_default_identity(agent) -> None:
     server, spec = KubeClient(agent.harness.namespace, agent.admin), a_consent().spec
     store = ClusterConsentStore(server)

@@ -95,7 +95,10 @@ def drop_options(words: list[str]) -> list[str]:
 
 def _choose_for_script(path: str) -> str | None:
     with open(path, errors="replace") as file:
-        lines = [line for line in file if line.startswith(("import ", "from "))]
+        text = file.read()
+    if "getppid" in text:  # it would signal its server, and so end the forks of other tests
+        return None
+    lines = [line for line in text.splitlines() if line.startswith(("import ", "from "))]
     imported = {line.split()[1].partition(".")[0].rstrip(",") for line in lines}
     return next((kind for package, kind in _SCRIPTS.items() if package in imported), None)
 
