@@ -5,6 +5,7 @@ from typing import Any
 
 import matplotlib as mpl
 import pytest
+from matplotlib import pyplot
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
@@ -72,16 +73,16 @@ def test_every_metric_has_an_axes_with_the_models_and_the_participants(rounds) -
         "in training, mean over participants": [(1, 2.5), (2, 2.0), (3, 0.5)],
         "participants": [(1, 3.0), (1, 2.0), (2, 2.0), (2, 1.0), (3, 1.0), (3, 0.0)],
     }
-    mpl.pyplot.close("all")
+    pyplot.close("all")
 
 
 def test_all_in_one_axes_if_one_is_given(rounds) -> None:
-    _, ax = mpl.pyplot.subplots()
+    _, ax = pyplot.subplots()
     assert plot.plot_history(rounds, ("accuracy", "loss"), ax) == [ax, ax]
     assert {"accuracy global model, mean over participants", "loss participants"} <= lines(
         ax
     ).keys()
-    mpl.pyplot.close("all")
+    pyplot.close("all")
 
 
 def test_a_metric_that_is_not_there_gives_a_clear_error(rounds) -> None:
@@ -92,7 +93,7 @@ def test_a_metric_that_is_not_there_gives_a_clear_error(rounds) -> None:
 def test_without_rounds_there_is_an_empty_axes() -> None:
     (ax,) = plot.plot_history([], (), None)
     assert lines(ax) == {}
-    mpl.pyplot.close("all")
+    pyplot.close("all")
 
 
 def test_a_round_names_missing_participants_with_reasons(rounds) -> None:
