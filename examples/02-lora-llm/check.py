@@ -13,7 +13,7 @@ import yaml
 GIB = 2**30
 NEEDED_GIB = 5
 WEIGHTS = "model.safetensors"
-INSTEAD = "`make digits` trains a small model, which needs little memory and no download."
+INSTEAD = "`make digits` trains a small model, which needs little memory and no Hub."
 
 CONTAINER_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 """Where cgroup v2 and v1 show a container its limit."""

@@ -45,7 +45,7 @@ def name_extra(purpose: str, module: str) -> str:
     extra = _EXTRA_OF[module]
     return (
         f"{purpose} needs {module}, which comes with the extra [{extra}]; in fedtrain's "
-        f"checkout, run pip install '.[{extra}]', or '.[all]' for every extra"
+        f"checkout, run pip install -c constraints.txt -e '.[{extra}]'"
     )
 
 
