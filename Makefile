@@ -48,7 +48,7 @@ run: ## Fine-tune a pretrained language model at three hospitals, on this machin
 finetune: run
 
 .PHONY: digits
-digits: ## Train a small model without torch or a download: three hospitals learn digits
+digits: ## Train a small model without torch or the Hub: three hospitals learn digits
 	@$(PREPARE) .venv/digits
 	@echo "== three hospitals learn handwritten digits: examples/00-first"
 	.venv/bin/fedtrain run examples/00-first/federation.yaml --out runs/first
