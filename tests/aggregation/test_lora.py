@@ -58,8 +58,14 @@ def a_round(adapter, tmp_path):
 
 
 def exact(adapter, layer, names=SAMPLES):
+    """The global product plus the mean of the changes, whatever part of it each has loaded."""
+
+    def change(name):
+        start = loaded(adapter, RANKS.get(name, 4))
+        return product(trained_by(name, adapter), layer) - product(start, layer)
+
     total = sum(SAMPLES[name] for name in names)
-    return sum(SAMPLES[n] / total * product(trained_by(n, adapter), layer) for n in names)
+    return product(adapter, layer) + sum(SAMPLES[name] / total * change(name) for name in names)
 
 
 def off(found, adapter, names=SAMPLES):
@@ -85,7 +91,19 @@ def test_products_of_different_ranks_become_the_best_adapter_of_the_global_rank(
     assert a_round.manifest().measured == {"residual": message.result["residual"]}
 
 
+def test_a_lower_rank_leaves_the_further_directions_as_they_are(adapter, tmp_path):
+    a_round = Federation(tmp_path, adapter)
+    for name in SAMPLES:
+        a_round.with_update(name, {k: 0 * v for k, v in deltas_of(name, adapter).items()})
+    assert a_round.aggregate(adapters=product_of(**RANKS)).result["residual"] < 1e-6
+    for layer in LAYERS:
+        found, expected = product(a_round.result(), layer), product(adapter, layer)
+        np.testing.assert_allclose(found, expected, atol=1e-5)
+
+
 def test_products_that_fit_the_global_rank_are_exact(adapter, tmp_path):
+    for layer in LAYERS:
+        adapter[f"{layer}.lora_B.weight"][:, 2:] = 0
     a_round = Federation(tmp_path, adapter).with_update("north", deltas_of("north", adapter))
     message = a_round.aggregate(adapters=product_of(**RANKS))
     assert message.result["residual"] < 1e-6
@@ -203,7 +221,7 @@ def test_bf16_updates_of_factors_are_taken(adapter, tmp_path):
     bits = {k: (v.view(np.uint32) >> 16).astype(np.uint16) for k, v in wide.items()}
     a_round.with_update("north", bits, codec=codec)
     a_round.aggregate(adapters=product_of(**RANKS), codec=codec)
-    expected = product(trained_by("north", adapter), "q")
+    expected = exact(adapter, "q", ["north"])
     np.testing.assert_allclose(product(a_round.result(), "q"), expected, atol=0.1)
 
 

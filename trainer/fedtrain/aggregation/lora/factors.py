@@ -2,7 +2,7 @@
 
 `ProductPass` sums the products B·A if `adapters.aggregation` is Product. `ResidualPass` measures
 how far the new model's B·A is from the exact weighted sum. Each thread holds one layer's factors
-from all updates in memory, which is (out + in) · Σ rᵢ numbers.
+from all updates in memory, which is (out + in) · r numbers for each.
 """
 
 import math
@@ -121,7 +121,7 @@ class ProductPass(PairPass):
                 )
                 candidate = self.updates[position].candidate
                 self.findings.reject(candidate, "TooLarge", message, (self._schema_index(pair), 0))
-            terms.append((weight, b, a))
+            terms.append((weight, *_add_remaining(b, a, base[pair.b.name], base[pair.a.name])))
         for spec in specs:
             tiles = TileHasher(self.findings.algorithm)
             tiles.update(bytes_of(base[spec.name]))
@@ -153,7 +153,7 @@ class ResidualPass(PairPass):
             a, b = (
                 self.read_trained(position, spec, base[spec.name], buffers)[0] for spec in specs
             )
-            terms.append((weight, b, a))
+            terms.append((weight, *_add_remaining(b, a, base[pair.b.name], base[pair.a.name])))
         if self.findings.has_rejections:  # an update was changed after it was summed
             return
         a, b = (self._read_written(spec) for spec in specs)
@@ -163,6 +163,21 @@ class ResidualPass(PairPass):
         out = np.empty(math.prod(spec.shape), np.float32)
         self.factors.model_file.read_back(spec.name, out)
         return as_matrix(out.reshape(spec.shape))
+
+
+def _add_remaining(b: Array, a: Array, global_b: Array, global_a: Array) -> tuple[Array, Array]:
+    """Complete the factors of a lower rank with the global model's further directions.
+
+    The participant has left those as they are. Counted as zero, they would shrink by its weight in
+    every round, which arXiv 2602.13486 calls rank collapse.
+    """
+    rank = len(a)
+    if rank == len(global_a):
+        return b, a
+    return (
+        np.hstack([b, as_matrix(global_b)[:, rank:]]),
+        np.vstack([a, as_matrix(global_a)[rank:]]),
+    )
 
 
 def as_matrix(factor: Array) -> Array:
