@@ -16,6 +16,7 @@ from transformers import (
 from transformers.trainer_utils import align_special_tokens, has_length
 
 from fedtrain import compat
+from fedtrain.checkpoint import round_state
 from fedtrain.contract import ParticipantTask
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
@@ -81,6 +82,7 @@ def train_each_round(
         with _ProgressCallback(trainer, rnd).attach():
             result = trainer.train()
         steps, tokens = result.global_step, trainer.state.num_input_tokens_seen
+        _warn_of_partial_epoch(trainer, steps)
         samples = _count_samples(trainer, rnd, steps, tokens)
         rnd.submit(samples=samples, steps=steps, metrics={"loss": result.training_loss})
 
@@ -248,6 +250,7 @@ class _ExchangeCallback(_ProgressCallback):
     def on_epoch_end(self, args: Any, state: TrainerState, control: Any, **_: Any) -> None:
         steps = state.global_step - (self._round.number - 1) * self._every
         tokens = state.num_input_tokens_seen - self._tokens
+        _warn_of_partial_epoch(self._trainer, steps)
         samples = _count_samples(self._trainer, self._round, steps, tokens)
         self._round.submit(samples=samples, steps=steps, metrics=self._losses.metrics())
         following = next(self._rounds, None)
@@ -452,6 +455,20 @@ def _begin_round(trainer: Trainer, rnd: Round, arguments: RoundArguments) -> Non
     if rnd.unit == "Tokens" and trainer.args.include_num_input_tokens_seen == "no":
         trainer.args.include_num_input_tokens_seen = "non_padding"
     arguments.adjust(rnd)
+
+
+def _warn_of_partial_epoch(trainer: Trainer, steps: int) -> None:
+    """The Trainer shuffles with the round's seed, so rounds do not continue each other's epoch."""
+    if not has_length(trainer.train_dataset) or not trainer.is_world_process_zero():
+        return
+    batch = trainer.get_total_train_batch_size(trainer.args)
+    # An epoch may leave out its last, incomplete batch.
+    if (steps + 1) * batch <= len(trainer.train_dataset):
+        round_state.log_once(
+            "warning: a round covers only part of an epoch, and the next one shuffles again, so "
+            "some records are repeated before others are seen; train whole epochs in each round, "
+            "or use a recipe, whose rounds continue one order"
+        )
 
 
 def _count_samples(trainer: Trainer, rnd: Round, steps: int, tokens: int) -> int:
