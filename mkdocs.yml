@@ -155,6 +155,7 @@ nav:
   - Python API: reference/python.md
   - Command line: reference/cli.md
   - Training data: reference/data.md
+  - Language models: reference/models.md
   - Strategies: reference/strategies.md
   - Formulas: reference/formulas.md
   - Failures and reasons: reference/failures.md

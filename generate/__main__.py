@@ -19,6 +19,7 @@ from generate import (
     formulas,
     install,
     metrics,
+    model_families,
     protocol,
     python,
     resources,
@@ -34,6 +35,7 @@ KINDS: Mapping[str, Callable[[], dict[str, str]]] = {
     "protocol": protocol.files,
     "formulas": formulas.files,
     "metrics": metrics.files,
+    "models": model_families.files,
     "commands": commands.files,
     "python": python.files,
     "install": install.files,  # last: it renders files of the chart, and needs Go to build helm

@@ -4504,7 +4504,8 @@ spec:
                     exclusiveMinimum: true
                     maximum: 1000
                     type: number
-                    description: Passes over the participant's data in each round; may be a fraction.
+                    description: Passes over the participant's data in each round. With a fraction,
+                      each round continues the pass of the one before it.
                     minimum: 0
                   duration:
                     example: 1h30m
@@ -4555,7 +4556,8 @@ spec:
                     type: number
                   maxLength:
                     default: 1024
-                    description: Number of tokens at which a record is truncated.
+                    description: Number of tokens at which a record is truncated. SFT cuts a plain
+                      text into windows of this length.
                     maximum: 1048576
                     minimum: 2
                     title: number of tokens

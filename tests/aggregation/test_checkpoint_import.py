@@ -20,11 +20,12 @@ from fedtrain.aggregation import entrypoint
 from fedtrain.aggregation.storage import checkpoint_import
 from fedtrain.contract import (
     DIGESTS_ENV,
+    READING,
     ROOT_ENV,
     TASK_ENV,
     ImportTask,
     encode_task,
-    has_old_reading,
+    find_reading,
 )
 from fedtrain.errors import DataError
 from fedtrain.files.manifest import Manifest
@@ -56,7 +57,7 @@ def test_floating_tensors_become_fp32_and_others_stay(tmp_path: Path) -> None:
         expected = array.astype(np.float32) if array.dtype.kind == "f" else array
         assert imported[name].dtype == expected.dtype
         assert np.array_equal(imported[name], expected)
-    assert not has_old_reading((folder / "schema.json").read_text())
+    assert find_reading((folder / "schema.json").read_text()) == READING
     schema = Schema.from_json((folder / "schema.json").read_text())
     assert {spec.name: (spec.dtype, spec.kind) for spec in schema.tensors} == {
         "half": ("F32", "parameter"),

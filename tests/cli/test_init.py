@@ -20,21 +20,33 @@ from fedoperator.rounds import workloads
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
 from fedtrain.errors import ContractError
+from fedtrain.files import hub_download
 from fedtrain.identity.credentials import ParticipantIdentity
 from fedtrain.identity.keys import PublicKey, SecretKey
 from fedtrain.privacy import shares
 from fedtrain.recipes.splitting import __main__ as program
+from fedtrain.recipes.splitting import preview
 from fedtrain.recipes.splitting.language import LanguageCount
+from tests.support.recipes.templates import CHATML, a_chat, a_chat_tokenizer, read_template
 
 HEADER = ["Message", "Queue", "branch", "customer"]
 COLUMNS = ("--text", "Message", "--label", "Queue")
 run_program = sdk.run
 
 
+def run_in_process(name, folder):
+    return (preview if name == preview.__name__ else program).main(Path(folder))
+
+
+def stay_offline(name):
+    raise hub_download.FetchError(hub_download.FAILED, f"fetching {name} failed")
+
+
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sdk, "run", lambda _, folder: program.main(Path(folder)))
+    monkeypatch.setattr(sdk, "run", run_in_process)
+    monkeypatch.setattr(hub_download, "fetch_without_weights", stay_offline)
 
 
 @pytest.fixture
@@ -224,7 +236,7 @@ def test_conversations_need_no_flag_and_keep_their_turns(init):
     chats = ([{"role": role, "content": f"{role} {n}"} for role in roles] for n in range(9))
     Path("chats.jsonl").write_text("".join(json.dumps({"messages": c}) + "\n" for c in chats))
     init("chats.jsonl")
-    turns = [[t["role"] for t in one["prompt"] + one["completion"]] for *_, one in read_records()]
+    turns = [[turn["role"] for turn in one["messages"]] for *_, one in read_records()]
     assert turns == [roles] * 9
 
 
@@ -349,3 +361,109 @@ def test_a_remedy_names_the_flag_instead_of_the_manifests_field(init, usable, co
     records = [{"text": f"t {n}", "one": "ab"[n % 2], "annotation_id": 1} for n in range(usable)]
     printed = init(write_lines([*records, unclear]), code=code)
     assert "name the right one with --label" in " ".join(printed.split())
+
+
+def save_model(template=CHATML, **config):
+    """A model's folder without weights, whose tokens are bytes."""
+    a_chat_tokenizer(template).save_pretrained("model")
+    settings = {"model_type": "llama", "hidden_size": 2048, "max_position_embeddings": 8192}
+    Path("model/config.json").write_text(json.dumps(settings | config))
+    return "--model=model"
+
+
+def tasks(count=60, passage="passage"):
+    return write_lines(
+        {"instruction": f"Do {n}", "input": passage, "output": "done", "id": n}
+        for n in range(count)
+    )
+
+
+ALPACA = ("--prompt", "instruction", "--completion", "output")
+
+
+def test_an_unused_passage_gets_a_warning_with_its_flag(init):
+    printed = init(tasks(), *ALPACA)
+    assert 'not used: "input", "id"' in printed
+    assert "warning: the model does not see column input; to include it, add --context" in printed
+    assert "there is no preview" in printed
+    assert read_spec()["recipe"]["learningRate"] == 0.0006  # for the multilingual default
+
+
+def test_the_preview_shows_a_record_and_decides_the_length_and_the_rate(init, monkeypatch):
+    monkeypatch.setattr(sdk, "run", run_program)
+    flags = ("--context=input", "--system-prompt=Be brief.", "--no-alone", save_model())
+    printed = init(tasks(passage="x" * 300), *ALPACA, *flags)
+    shown = "Be brief.<|im_end|>\n  <|im_start|>user\n  Do "
+    assert shown in printed
+    assert "x" * 300 in printed
+    assert "[[done</s>]]" in printed
+    assert "warning" not in printed
+    spec = read_spec()
+    assert (spec["recipe"]["maxLength"], spec["recipe"]["learningRate"]) == (512, 0.0003)
+    assert spec["recipe"]["data"]["columns"]["context"] == ["input"]
+    assert spec["recipe"]["systemPrompt"] == "Be brief."
+    assert spec["evaluation"]["baselines"] == ["Initial"]
+    assert {one["input"] for *_, one in read_records()} == {"x" * 300}
+
+
+def test_records_beyond_the_models_context_get_the_recipes_warning(init):
+    printed = init(tasks(passage="x" * 300), save_model(max_position_embeddings=128))
+    assert "warning: recipe.data.files: 48 of 48 records lose text at maxLength 128" in printed
+
+
+@pytest.mark.parametrize(
+    ("flags", "said"),
+    [
+        ((), "warning: all rounds together train on 960 of 2,400 records (40%)"),
+        (("--epochs=1", "--rounds=3"), "306 steps in all, on about "),
+        (("--epochs=2",), "and learn from every record (2 epochs)."),
+    ],
+)
+def test_the_share_that_is_trained_is_stated(init, flags, said):
+    printed = init(tasks(3000), save_model(), *flags)
+    assert said in printed
+    assert "In a sample of" in printed
+
+
+@pytest.mark.parametrize("flags", [(), ("--plain-text", "--text=body")])
+def test_plain_text_is_learned_in_windows(init, flags):
+    column, others = ("body", {"id": 1}) if flags else ("text", {})
+    file = write_lines({column: f"{n:03} " + "x" * 2000} | others for n in range(15))
+    printed = init(file, *flags, save_model(), "--epochs=1")
+    assert "split 12 into 24 windows" in printed
+    assert "on about 24,072 tokens" in printed
+    recipe = read_spec()["recipe"]
+    assert (recipe["maxLength"], "maxNewTokens" in recipe) == (1024, False)
+
+
+def test_marks_and_calls_are_kept_and_unknown_keys_are_named(init):
+    call = {"function": {"name": "find", "arguments": {"patientId": 7}}}
+    tools = [{"type": "function", "function": {"name": "find", "maxItems": 1}}]
+    chats = (a_chat(f"q {n}", "WRONG", "again", "") for n in range(15))
+    records = (
+        {"messages": [a, b | {"loss": False}, c | {"mood": "x"}, d | {"tool_calls": [call]}]}
+        for a, b, c, d in chats
+    )
+    file = write_lines(record | {"tools": tools} for record in records)
+    assert "chat template leaves out the list of tools" in init(file, save_model(), code=1)
+    printed = init(file, save_model(read_template("qwen2_5")))
+    assert '[[<tool_call>\n  {"name": "find", "arguments": {"patientId": 7}}' in printed
+    assert '"maxItems": 1' in printed
+    assert "[[WRONG" not in printed
+    assert 'the key "mood", which is ignored' in printed
+
+
+@pytest.mark.parametrize(
+    ("record", "flags", "cause"),
+    [
+        ({"prompt": "a", "completion": "b", "label": False}, (), "KTO"),
+        ({"prompt": "a", "chosen": "b", "rejected": "c"}, (), "with --completion"),
+        ({"text": "a", "source": "b"}, (), "--plain-text"),
+        ({"body": "a"}, ("--text=body",), "--plain-text"),
+        ({"text": "a"}, ("--system-prompt=b",), "only for prompts"),
+        ({"text": "a"}, ("--context=b",), "add --prompt or --text"),
+    ],
+)
+def test_a_file_that_a_language_model_would_misread_is_refused(init, record, flags, cause):
+    records = (record | {next(iter(record)): f"text {n}"} for n in range(30))
+    assert cause in " ".join(init(write_lines(records), *flags, code=1).split())

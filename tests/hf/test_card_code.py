@@ -34,9 +34,8 @@ for folder, code in json.load(sys.stdin).items():
         "labels": list(model.config.id2label.values()),
         "output": model(torch.tensor([[1, 2, 3, 4]]))[0].tolist(),
     }
-    if "generate" in names:
-        (answer,) = names["generate"]("w3", max_new_tokens=5, do_sample=False, return_tensors=True)
-        found[folder]["tokens"] = len(answer["generated_token_ids"])
+    if "inputs" in names:
+        found[folder]["tokens"] = model.generate(torch.tensor([[3]]), max_new_tokens=5).numel()
 print(json.dumps(found))
 """
 

@@ -155,4 +155,4 @@ def test_a_run_of_a_released_version_continues_with_its_own_hash_algorithm(tmp_p
         tmp_path / "second" / task.output,
     )
     schemas = [(folder / contract.SCHEMA_FILE).read_text() for folder in models]
-    assert [contract.has_old_reading(text) for text in schemas] == [True, False]
+    assert [contract.find_reading(text) for text in schemas] == [1, contract.READING]

@@ -126,7 +126,7 @@ def test_a_systematic_loss_fails_however_few_the_records(tmp_path, loss):
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-@pytest.mark.parametrize("options", [{"keeps_old_reading": True}, PRIVATE], ids=["old", "private"])
+@pytest.mark.parametrize("options", [{"reading": 1}, PRIVATE], ids=["old", "private"])
 def test_a_started_or_private_training_only_warns_of_it(tmp_path, loss, options):
     log = read(tmp_path, *LOSSES[loss], **options)
     assert "warning: recipe.data.files: " in log

@@ -230,7 +230,7 @@ def test_a_training_that_began_without_the_encoder_does_not_continue(site, lora)
     save_base("bart", site.base)
     with site.patch.context() as patch:  # as up to version 0.3.0
         patch.setattr(recipe, "check_encoder_decoder", lambda *_: None)
-        patch.setattr(recipe, "AutoModelForSeq2SeqLM", transformers.AutoModelForCausalLM)
+        patch.setattr(recipe, "choose_class", lambda *_, old: transformers.AutoModelForCausalLM)
         site.begin(*["--lora"] * lora)
     with pytest.raises(ContractError, match=r"without its encoder.*new training"):
         site.run(site.task())

@@ -61,7 +61,7 @@ def test_each_record_decides_whether_its_list_has_messages(tmp_path, step):
     ("answer", "said"),
     [
         ([{"role": "asistant", "content": "yes"}], "the role of a message"),
-        ([{"role": "assistant", "tool_calls": [{}]}], "tool calls"),
+        ([{"role": "assistant", "tool_calls": [{}]}], "name in a tool call"),
         ({"role": "assistant", "content": "yes"}, "single message"),
     ],
 )

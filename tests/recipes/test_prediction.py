@@ -8,66 +8,20 @@ import unicodedata
 
 import openpyxl
 import pytest
-import torch
 
-from fedoperator.cards import recipe_file
-from fedtrain import export
-from fedtrain.contract import RECIPE_FILE, TASK_ENV
+from fedtrain.contract import RECIPE_FILE
 from fedtrain.recipes.prediction import program
 from fedtrain.recipes.prediction.output import escape_formula
-from fedtrain.recipes.prediction.predictors import Predictor
 from fedtrain.recipes.token_classification.recipe import TokenClassification
-from fedtrain.recipes.training import script
 from tests.support.recipes import encoder_decoder, tagging
 from tests.support.recipes.classifier import LABELS, ClassifierSite, make_rows
+from tests.support.recipes.prediction import publish
 from tests.support.recipes.sft import Site
-
-
-def publish(site, *words):
-    """Export a model whose trainable weights differ from those that loading the base gives."""
-
-    def disturb(recipe, **options):
-        for weight in recipe.model.parameters():
-            if weight.requires_grad:
-                weight.data += 0.2 * torch.randn_like(weight)
-        return runner(recipe, **options)
-
-    runner = script.ModelRunner
-    with site.patch.context() as patch:
-        patch.setattr(script, "ModelRunner", disturb)
-        site.begin(*words)
-    model, site.out = site.exchange.root / site.exchange.model.path, site.base.with_name("export")
-    export.export(model, site.out, base=str(site.base))
-    settings = recipe_file.RecipeSettings.select(site.words, {"maxLength": 1024})
-    recipe_file.write_settings(model, site.out, settings)
 
 
 def evaluate(site):
     site.run(task := site.exchange.evaluate(round=0))
     return site.exchange.receipt(task).metrics
-
-
-@pytest.fixture
-def predict(capsys, monkeypatch):
-    """Returns the output and the log; `scores` are the last ones, before rounding."""
-
-    def run(model, file, *flags, code=0):
-        monkeypatch.delenv(TASK_ENV, raising=False)
-        capsys.readouterr()
-        returned = program.main([str(model), str(file), *flags])
-        printed = capsys.readouterr()
-        assert returned == code, printed.err
-        return printed
-
-    def keep_scores(predictor):
-        run.scores = compute(predictor)
-        return run.scores
-
-    compute = Predictor.compute_scores
-    monkeypatch.setattr(Predictor, "compute_scores", keep_scores)
-    monkeypatch.setattr(program, "has_fast_bf16", lambda: False)
-    monkeypatch.setattr(program.logging, "set_verbosity_error", lambda: None)  # for other tests
-    return run
 
 
 def write_lines(path, records):

@@ -11,6 +11,7 @@ import pytest
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.record_types import MAX_TEXT_CHARACTERS
 from tests.support.recipes.records import decode, load, make_tokenizer, prepare
 
 pytestmark = [pytest.mark.thorough, pytest.mark.promise]
@@ -126,7 +127,7 @@ def test_a_document_that_cannot_be_read_is_one_skipped_record(tmp_path):
     (tmp_path / "notes").mkdir()
     cut = "note".encode("utf-16")[:-1]
     for n, content in enumerate(
-        [b"a", b"%PDF-1.7", LARGE.encode(), cut, "кашель".encode("cp1251")]
+        [b"a", b"%PDF-1.7", b"x" * (MAX_TEXT_CHARACTERS + 1), cut, "кашель".encode("cp1251")]
     ):
         (tmp_path / f"notes/{n}.txt").write_bytes(content)
     assert decode(load(tmp_path, "notes", **PRIVATE)[0]) == [("a<eos>",) * 2]

@@ -178,6 +178,8 @@ def test_tokens_and_labels_are_those_of_trl(tmp_path, shape):
         processing_class=tokenizer,
     )
     expected = oracle.train_dataset.select_columns(["input_ids", "labels"]).to_list()
+    if shape == "text":  # TRL drops the later windows of the last text.
+        train = [train[at] for at in range(len(expected))]
     for record, (ids, labels) in zip(train, (row.values() for row in expected), strict=True):
         # TRL also keeps and learns the line end after a stop token, which no model gets to write.
         follows = [False, *(token == tokenizer.eos_token_id for token in ids[:-1])]
@@ -222,3 +224,24 @@ def test_a_repeated_header_is_no_record_and_must_keep_the_order(tmp_path):
     with pytest.raises(DataError, match="line 3") as raised:
         load(tmp_path, "b.csv", "prompt,completion\na,b\ncompletion,prompt\nd,c\n")
     assert raised.value.reason == "DataUnreadable"
+
+
+@pytest.mark.parametrize("columns", [8_000, 30_000])
+def test_a_header_may_be_wider_than_a_block(tmp_path, columns):
+    header = ",".join(["text", *(f"gene_{n:05}" for n in range(columns))])
+    found, _ = load(tmp_path, "a.csv", f"{header}\na{',1' * columns}\n")
+    assert decode(found) == [("a<eos>", "a<eos>")]
+
+
+def test_a_header_past_the_limit_is_refused_as_such(tmp_path):
+    with pytest.raises(DataError, match="the header has more than 1,000,000 characters"):
+        load(tmp_path, "a.csv", "text" + ",column" * 200_000 + "\na\n")
+
+
+@pytest.mark.parametrize(("long", "is_warned"), [(3, False), (4, True)])
+def test_cut_records_get_a_warning_above_a_few_percent(tmp_path, capfd, long, is_warned):
+    answers = ["b" * 20] * long + ["b"] * (100 - long)
+    rows = "".join(f"a,{answer}\n" for answer in answers)
+    load(tmp_path, "a.csv", f"prompt,completion\n{rows}", max_length=10)
+    warning = f"warning: recipe.data.files: {long} of 100 records lose text at maxLength 10"
+    assert (warning in capfd.readouterr().err) == is_warned

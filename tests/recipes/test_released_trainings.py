@@ -1,4 +1,4 @@
-"""A recipe training that version 0.2.0 began continues, on its base files and with its consents."""
+"""A recipe training that a released version began continues, with its files and consents."""
 
 import contextlib
 import os
@@ -16,11 +16,10 @@ from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands, processes
 from tests.support.hf_mirror import OLD, VARIANT, Mirror
 from tests.support.models.checkpoints import a_multimodal_checkpoint
-from tests.support.releases import unpack_release
+from tests.support.releases import RELEASES, unpack_release
 
 pytestmark = [pytest.mark.release, pytest.mark.processes]
 
-RELEASED = "216ec15e"
 SITES = ("north", "south")
 
 
@@ -43,8 +42,9 @@ def write_training(folder: Path, rounds: int) -> None:
     (folder / "tiny.yaml").write_text(yaml.safe_dump_all(documents))
 
 
-def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path):
-    released, port = unpack_release(RELEASED, tmp_path / "released"), local_commands.free_port()
+@pytest.mark.parametrize("commit", [RELEASES[3], RELEASES[5]])
+def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path, commit):
+    released, port = unpack_release(commit, tmp_path / "released"), local_commands.free_port()
     # The versions fetch different files of this model, and adapt different layers by default.
     files = {f.name: f.read_bytes() for f in a_multimodal_checkpoint(tmp_path / "base").iterdir()}
     mirror = Mirror()
@@ -107,7 +107,8 @@ def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path):
     assert (after["phase"], after["base"]) == ("Succeeded", before["base"])
     assert read_consent() == consent
     (result,) = (tmp_path / "north/results").iterdir()
-    assert any("vision_tower" in name for name in load_file(result / "adapter_model.safetensors"))
+    names = load_file(result / "adapter_model.safetensors")
+    assert any("vision_tower" in name for name in names) == (commit == RELEASES[3])
     merge = [sys.executable, "-m", "fedoperator.cli", "export", result, tmp_path / "m", "--merge"]
     subprocess.run(merge, check=True, timeout=600)
     assert (tmp_path / "m/processor_config.json").exists()

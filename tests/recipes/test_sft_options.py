@@ -49,6 +49,7 @@ def test_a_duration_takes_the_steps_that_fit_and_follows_the_schedule(site: Site
     counted = site.task(2, 1, steps=4, **options)
     fast, slow = (site.task(2, attempt, seconds=60, **options) for attempt in (2, 3))
     tick(site, 15)
+    site.run(site.task(1, seconds=60, **options))  # which notes where round 2 begins
     site.run(counted, fast)
     assert np.array_equal(site.update(fast), site.update(counted))
     tick(site, 40)

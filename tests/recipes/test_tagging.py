@@ -14,10 +14,10 @@ from fedtrain.errors import ContractError, DataError
 from fedtrain.privacy import budget, ledger
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.recipes.data import DataOptions, prepare
+from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.recipes.token_classification.tags import name_classes
 from fedtrain.recipes.training import evaluation
-from fedtrain.recipes.training.batches import split_record
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.privacy.hospital import BUDGET

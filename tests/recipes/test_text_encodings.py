@@ -95,13 +95,13 @@ def test_gb18030_is_refused_with_its_name_and_the_remedy(read, name):
     assert error.value.reason == "DataUnreadable"
 
 
-@pytest.mark.parametrize("given", [{"private": True}, {"keeps_old_reading": True}])
+@pytest.mark.parametrize("given", [{"private": True}, {"reading": 1}])
 def test_a_budget_or_a_started_training_gets_a_warning_instead(read, given):
     assert read("a.conll", "男 O\n， O\n".encode("gb18030"), **given) == ["ÄÐ£¬"]
     assert any("warning" in note and "gb18030" in note for note in read.notes)
 
 
-@pytest.mark.parametrize("given", [{"private": True}, {"keeps_old_reading": True}])
+@pytest.mark.parametrize("given", [{"private": True}, {"began_before_0_4": True}])
 def test_a_header_in_another_encoding_is_not_called_missing(read, given):
     with pytest.raises(DataError, match=r"recipe.data.encoding to gb18030"):
         read("chinese.csv", FILES["chinese.csv"].encode("gb18030"), **given)

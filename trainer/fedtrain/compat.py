@@ -122,6 +122,13 @@ def require_version(library: str, version: str, fault: str) -> None:
         raise ContractError("LibraryUnsupported", f"{message}; install '{library}>={version}'")
 
 
+def repair_llama4(model: Any) -> None:
+    """Let a multimodal Llama 4 run with Transformers 5.24.0, where it reads a missing output."""
+    if model.config.model_type == "llama4" and _is_older("transformers", "5.25"):
+        outputs: Any = sys.modules["transformers.modeling_outputs"]
+        outputs.MoeCausalLMOutputWithPast.image_outputs = None
+
+
 def warn_of_old_versions() -> None:
     """Name the imported libraries that are older than tested. Most programs work with them."""
     for library, oldest in OLDEST.items():

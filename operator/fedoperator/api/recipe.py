@@ -228,7 +228,8 @@ class Recipe(Model):
     """Optimizer steps of each participant in each round. Default: one epoch."""
 
     epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
-    """Passes over the participant's data in each round; may be a fraction."""
+    """Passes over the participant's data in each round. With a fraction, each round continues
+    the pass of the one before it."""
 
     duration: Duration | None = None
     """Training time per round, so that a slow participant does not delay the others. The step in
@@ -254,7 +255,8 @@ class Recipe(Model):
     """Fraction of the steps (or time) of all rounds in which the learning rate warms up."""
 
     max_length: Annotated[int, Field(ge=2, le=1_048_576, title="number of tokens")] = 1024
-    """Number of tokens at which a record is truncated."""
+    """Number of tokens at which a record is truncated. SFT cuts a plain text into windows of this
+    length."""
 
     shorten_prompts: bool | None = None
     """Whether a record that exceeds maxLength loses the middle of its prompt, instead of the end

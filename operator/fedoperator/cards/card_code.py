@@ -6,13 +6,15 @@ add a case to `choose_code`.
 """
 
 import json
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import HEAD_CONFIG_FILE
+from fedtrain.contract import HEAD_CONFIG_FILE, RECIPE_FILE, RECIPES, choose_answer_length
 
 _FOLDER = 'folder = "."  # the folder of this card'
+_LENGTH_OPTION = re.compile("--max-new-tokens=([0-9]{1,9})")
 _STRATEGIES = ("simple", "first", "average", "max")
 _TENSOR_FILES = ("model.safetensors", "adapter_model.safetensors")
 
@@ -54,15 +56,35 @@ adapter = peft.PeftConfig.from_pretrained(folder)
 )
 model = peft.PeftModel.from_pretrained(base, folder)"""
 
+_GREEDY = """\
+tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
+# Decode greedily, as the scores did. The saved settings may sample, or add beams and penalties.
+saved = {saved}
+{owner}.generation_config = transformers.GenerationConfig(
+    do_sample=False,
+    max_new_tokens={length},
+    eos_token_id=saved.eos_token_id,
+    pad_token_id=saved.pad_token_id,{further}
+)"""
 _CHAT = """\
 messages = [{system}{{"role": "user", "content": "Your question"}}]
-print(generate(messages, max_new_tokens=50)[0]["generated_text"][-1]["content"])"""
-
+inputs = tokenizer.apply_chat_template(
+    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+)"""
+_PROMPT = 'inputs = tokenizer({text}, return_tensors="pt", return_token_type_ids=False)'
+_CONTINUE = """\
+output = model.generate(**inputs)[0, inputs["input_ids"].shape[1] :]
+print(tokenizer.decode(output, skip_special_tokens=True))"""
+_START = "\n    decoder_start_token_id=model.config.decoder_start_token_id,"
 _ANSWER = """\
-tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
-inputs = tokenizer({text}, return_tensors="pt")
-output = model.generate(**inputs, max_new_tokens=50)
-print(tokenizer.decode(output[0], skip_special_tokens=True))"""
+output = model.generate(**inputs)[0]
+print(tokenizer.decode(output, skip_special_tokens=True))"""
+_ANSWER_AFTER_BOS = """\
+# BART's answer begins with the BOS token, which it must not repeat.
+bos = tokenizer.bos_token_id
+begun = inputs["input_ids"].new_tensor([[model.config.decoder_start_token_id, bos]])
+output = model.generate(**inputs, decoder_input_ids=begun, suppress_tokens=[bos])[0]
+print(tokenizer.decode(output, skip_special_tokens=True))"""
 _TEXT_TO_TEXT = tuple(f"{name}ForConditionalGeneration" for name in ("T5", "Bart", "Pegasus"))
 """Models for speech and images have the same suffix, so their family counts too."""
 
@@ -84,18 +106,20 @@ def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
     if not (architecture or task == "CAUSAL_LM"):
         files = (name for name in _TENSOR_FILES if (export / name).exists())
         return next((_TENSORS.format(folder=_FOLDER, file=name) for name in files), None)
-    if task == "CAUSAL_LM" or architecture.endswith(("ForCausalLM", "LMHeadModel")):
-        auto, use = (
-            "AutoModelForCausalLM",
-            _generate(export, system_prompt, is_adapter=bool(adapter)),
-        )
+    is_multimodal = "text_config" in config and architecture.endswith("ForConditionalGeneration")
+    writes_text = task == "CAUSAL_LM" or (is_multimodal and (export / RECIPE_FILE).exists())
+    if writes_text or architecture.endswith(("ForCausalLM", "LMHeadModel")):
+        auto = "AutoModelForImageTextToText" if is_multimodal else "AutoModelForCausalLM"
+        use = [_decode_greedily(export, is_adapter=bool(adapter)), *_ask(export, system_prompt)]
         config = {}  # A language model needs no other config than that of its base model.
     elif architecture.endswith(_TEXT_TO_TEXT):
         auto, config = "AutoModelForSeq2SeqLM", {}
-        use = [*_load_stops(export, is_adapter=bool(adapter)), *_define_system(system_prompt)]
-        use.append(
-            _ANSWER.format(text=r'system + "\nYour text"' if system_prompt else '"Your text"')
-        )
+        use = [
+            _decode_greedily(export, is_adapter=bool(adapter), further=_START),
+            *_define_system(system_prompt),
+            _PROMPT.format(text=r'system + "\nYour text"' if system_prompt else '"Your text"'),
+            _ANSWER_AFTER_BOS if architecture.startswith("Bart") else _ANSWER,
+        ]
     elif architecture.endswith("ForSequenceClassification"):
         auto, use = "AutoModelForSequenceClassification", _classify(config)
     elif architecture.endswith("ForTokenClassification"):
@@ -128,11 +152,25 @@ def _name_class(auto: str | None) -> str:
     return f"transformers.{auto}" if auto else "getattr(transformers, config.architectures[0])"
 
 
-def _load_stops(export: Path, *, is_adapter: bool) -> list[str]:
+def _decode_greedily(export: Path, *, is_adapter: bool, further: str = "") -> str:
+    saved = "model.generation_config"
     if is_adapter and (export / "generation_config.json").exists():
         # It has the token that ends an answer, and PEFT does not load it.
-        return ["base.generation_config = transformers.GenerationConfig.from_pretrained(folder)"]
-    return []
+        saved = "transformers.GenerationConfig.from_pretrained(folder)"
+    owner = "base" if is_adapter else "model"
+    return _GREEDY.format(saved=saved, owner=owner, length=_find_length(export), further=further)
+
+
+def _find_length(export: Path) -> int:
+    """The most tokens that `fedtrain predict` would give an answer."""
+    settings = _read(export / RECIPE_FILE)
+    words = settings.get("arguments")
+    options = map(_LENGTH_OPTION.fullmatch, map(str, words if isinstance(words, list) else ()))
+    option = next(filter(None, options), None)
+    max_length = _as_dict(settings.get("parameters")).get("maxLength")
+    if type(max_length) is not int:
+        max_length = RECIPES["SFT"].settings["maxLength"]
+    return choose_answer_length(int(option[1]) if option else None, max_length)
 
 
 def _define_system(prompt: str | None) -> list[str]:
@@ -140,15 +178,15 @@ def _define_system(prompt: str | None) -> list[str]:
     return ["system = " + repr(prompt).replace("`", r"\x60")] if prompt else []
 
 
-def _generate(export: Path, system_prompt: str | None, *, is_adapter: bool) -> list[str]:
-    lines = [*_load_stops(export, is_adapter=is_adapter), *_define_system(system_prompt)]
-    lines.append('generate = transformers.pipeline("text-generation", model, tokenizer=folder)')
+def _ask(export: Path, system_prompt: str | None) -> list[str]:
     tokenizer = _read(export / "tokenizer_config.json")
     if (export / "chat_template.jinja").exists() or tokenizer.get("chat_template"):
         system = '{"role": "system", "content": system}, ' if system_prompt else ""
-        return [*lines, _CHAT.format(system=system)]
-    text = r'system + "\nYour text\n"' if system_prompt else '"Your text"'
-    return [*lines, f'print(generate({text}, max_new_tokens=50)[0]["generated_text"])']
+        prompt = _CHAT.format(system=system)
+    else:  # Without a template, the recipe ends each message with a line break.
+        text = r'"Your text\n"' if (export / RECIPE_FILE).exists() else '"Your text"'
+        prompt = _PROMPT.format(text=r'system + "\nYour text\n"' if system_prompt else text)
+    return [*_define_system(system_prompt), prompt, _CONTINUE]
 
 
 def _classify(config: Mapping[str, Any]) -> list[str]:

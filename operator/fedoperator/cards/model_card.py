@@ -111,7 +111,7 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
 
     Args:
         folder: The folder of the global model.
-        out: The folder of its export.
+        out: The folder of its export, with the recipe's settings if there are any.
         source: What is known about the training, which adds metrics and the privacy budget.
         base: The value of `--base`.
     """

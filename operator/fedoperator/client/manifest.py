@@ -18,6 +18,7 @@ from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError as UnreadableError
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
+from fedoperator.common.formatting import join_first
 from fedoperator.verdicts import direction
 
 
@@ -211,12 +212,24 @@ def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> 
         yield from rank_warnings.list_warnings(spec)
         yield from direction.list_warnings(spec)
         yield from score_warnings.find_warnings(spec)
+        yield from _warn_of_reshuffling(spec)
     site_names = [name_of(one) for one in found if is_site(one)]
     participants = () if is_site(document) else document["spec"]["participants"]
     for name in dict.fromkeys(participant.get("site") for participant in participants):
         if name is not None and name not in site_names:
             remedy = "`fedtrain run --listen` needs it, but a cluster may already have it"
             yield f"the file has no FederatedSite {name}; {remedy}"
+
+
+def _warn_of_reshuffling(spec: TrainingSpec) -> Iterator[str]:
+    if spec.recipe is None or spec.recipe.duration is None:
+        return
+    names = [one.name for one in spec.participants if one.site is None and one.scratch is None]
+    if names:
+        yield (
+            f"{join_first(names, 3)}: with recipe.duration and no scratch claim, each round on a "
+            "cluster reshuffles the records, so it repeats some and misses others; set scratch"
+        )
 
 
 def name_of(document: dict[str, Any]) -> object:

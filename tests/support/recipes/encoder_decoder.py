@@ -49,7 +49,11 @@ def _save_tokenizer(template: str, folder: Path) -> None:
     core.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
     core.post_processor = TemplateProcessing(template, special_tokens=[("<s>", 1), ("</s>", 2)])
     transformers.PreTrainedTokenizerFast(
-        tokenizer_object=core, pad_token="<pad>", eos_token="</s>", unk_token="<unk>"
+        tokenizer_object=core,
+        pad_token="<pad>",
+        eos_token="</s>",
+        unk_token="<unk>",
+        bos_token="<s>",
     ).save_pretrained(folder)
     # A merge copies these files, and the published ones are from Transformers 4.
     texts = {file.name: file.read_text() for file in folder.glob("tokenizer*.json")}

@@ -109,7 +109,7 @@ class RoundState:
         Raises DataError (StateMissing) until the owner has chosen, and TryAgain.
         """
         task = self.task
-        with _scratch_errors("StateUnreadable"):
+        with scratch_errors("StateUnreadable"):
             if self.is_missing:
                 assert self.accepted is not None
                 # The API accepts these settings only with a volume that outlives the pods.
@@ -119,7 +119,7 @@ class RoundState:
     def load_state(self) -> State:
         """The `rnd.state` that this round begins with. Raises the errors of `recover`."""
         self.recover()
-        with _scratch_errors("StateUnreadable"):
+        with scratch_errors("StateUnreadable"):
             return State(read_state(self._accepted_folder) if self._accepted_folder else None)
 
     def open_tensors(self, file: str) -> TensorFile | None:
@@ -127,14 +127,14 @@ class RoundState:
 
         Raises TryAgain (StateUnreadable) if the file cannot be opened.
         """
-        with _scratch_errors("StateUnreadable"):
+        with scratch_errors("StateUnreadable"):
             if self._accepted_folder is None or not (self._accepted_folder / file).exists():
                 return None
             return TensorFile.open(self._accepted_folder / file)
 
     def read(self, file: TensorFile, name: str, start: int, stop: int) -> Array:
         """Elements [start, stop) of a tensor in `file`. Raises TryAgain if `file` is unreadable."""
-        with _scratch_errors("StateUnreadable"):
+        with scratch_errors("StateUnreadable"):
             return file.read(name, start, stop)
 
     def publish_personal(
@@ -149,7 +149,7 @@ class RoundState:
         folder = self.folder.parent / PERSONAL_FOLDER / f"{self.task.round}-{self.task.attempt}"
         if not self.persistent:
             log_once(f"{SCRATCH_ENV} is not set: the personal model is kept for this process only")
-        with _scratch_errors("StateNotSaved"):
+        with scratch_errors("StateNotSaved"):
             if folder.exists():
                 # The process that saved this folder died before it published its receipt.
                 shutil.rmtree(folder)
@@ -230,7 +230,7 @@ class RoundStateWriter:
         if self.feedback:
             parameters = [spec for spec in self._schema.tensors if spec.kind == "parameter"]
             infos = plan((spec.name, "F32", spec.shape) for spec in parameters)
-            with ExitStack() as opened, _scratch_errors("StateNotSaved"):
+            with ExitStack() as opened, scratch_errors("StateNotSaved"):
                 self._old_residual = self._round_state.open_tensors(RESIDUAL_FILE)
                 if self._old_residual is not None:
                     opened.enter_context(self._old_residual)
@@ -252,7 +252,7 @@ class RoundStateWriter:
         """Add to `values` what the codec left out of the last accepted update (the residual)."""
         if self._old_residual is None:
             return values
-        with _scratch_errors("StateUnreadable"):
+        with scratch_errors("StateUnreadable"):
             if name not in self._old_residual.tensors:
                 raise ValueError(f"{RESIDUAL_FILE} has no {name!r}")
             residual = self._old_residual.read(name, start, start + values.size)
@@ -264,7 +264,7 @@ class RoundStateWriter:
     def write_residual(self, name: str, start: int, residual: Array) -> None:
         """Save what the codec leaves out of a part of this update, for the next update."""
         assert self._new_residual is not None
-        with _scratch_errors("StateNotSaved"):
+        with scratch_errors("StateNotSaved"):
             self._new_residual.write(name, start, residual)
 
     def commit(self, state: State, saved: Sequence[SavedTensors] = ()) -> None:
@@ -274,7 +274,7 @@ class RoundStateWriter:
         its update. `commit` replaces that folder, because the state must belong to the update
         published next.
         """
-        with _scratch_errors("StateNotSaved"):
+        with scratch_errors("StateNotSaved"):
             first = self._ranks.rank == 0
             if first and self._target.exists():
                 shutil.rmtree(self._target)
@@ -349,7 +349,7 @@ def home_folder(task: ParticipantTask) -> Path:
 def cache_folder(task: ParticipantTask | None) -> Path:
     """The folder `rnd.scratch`, created if needed. task: the task, or None outside a federation."""
     folder = (participant_folder(task) if task is not None else _get_temporary_root()) / "scratch"
-    with _scratch_errors("ScratchNotWritable"):
+    with scratch_errors("ScratchNotWritable"):
         publication.make_folder(folder)
     return folder
 
@@ -357,7 +357,7 @@ def cache_folder(task: ParticipantTask | None) -> Path:
 def append(task: ParticipantTask, name: str, text: str) -> Path:
     """Append text to a file in the participant's folder, and return the file. Raises TryAgain."""
     file = participant_folder(task) / name
-    with _scratch_errors("ScratchNotWritable"):
+    with scratch_errors("ScratchNotWritable"):
         publication.make_folder(file.parent)
         with open(file, "a", encoding="utf-8") as opened:
             opened.write(text)
@@ -385,7 +385,7 @@ def log_once(line: str) -> None:
 
 
 @contextlib.contextmanager
-def _scratch_errors(reason: str) -> Iterator[None]:
+def scratch_errors(reason: str) -> Iterator[None]:
     """Turn errors of the scratch volume into TryAgain, not into ExchangeError."""
     try:
         yield

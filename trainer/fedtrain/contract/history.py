@@ -29,9 +29,11 @@ SHARED_NOISE_CONDITION = "with shared noise, so it needs one honest key holder"
 WITHOUT_NOISE_KEY = "withoutNoise"
 """True in the result of a task that has copied a model which was once trained without noise."""
 
+READING = 3
+"""The version of the rules by which recipes read, order and answer records, which an initial model
+states. Version 0.4.0 wrote 2, and earlier versions wrote none, which counts as 1."""
+
 _SCHEMA_KEY = "history_v1"
-_READING = 2
-"""How recipes read a training's files. Before 0.4.0, an initial model stated none."""
 _TEXT_LIMIT = 500
 _MALFORMED = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
 
@@ -77,20 +79,21 @@ def describe_shared_noise(colluders: int | None = None) -> str:
 def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:
     """The schema.json of the initial model of a training, with the earlier trainings."""
     trainings = [dataclasses.asdict(one) for one in earlier]
-    entry = {"name": name, "uid": uid, "trainings": trainings, "reading": _READING}
+    entry = {"name": name, "uid": uid, "trainings": trainings, "reading": READING}
     return json.dumps({**json.loads(schema_text), _SCHEMA_KEY: entry}, indent=1) + "\n"
 
 
-def has_old_reading(schema_text: str) -> bool:
-    """Whether a version before 0.4.0 has made, imported or copied the training's initial model.
+def find_reading(schema_text: str) -> int:
+    """The `READING` of the version that has made, imported or copied the training's initial model.
 
-    Such a training keeps its records, or later rounds would be tested on others than its baselines.
+    A training keeps those rules, or later rounds would be tested otherwise than its baselines.
     Raises ValueError if the text is not JSON.
     """
     try:
-        return "reading" not in json.loads(schema_text)[_SCHEMA_KEY]
+        stated = json.loads(schema_text)[_SCHEMA_KEY]["reading"]
     except (KeyError, TypeError):
-        return True
+        return 1
+    return stated if type(stated) is int else 1
 
 
 def read_global_history(manifest: Mapping[str, Any], schema_text: str) -> list[TrainingRecord]:

@@ -22,6 +22,10 @@ __all__ = [
     "UNIT_UNCONFIRMED",
     "RecipeInfo",
     "RecipeOption",
+    "choose_answer_length",
+    "count_drawn",
+    "describe_shortfall",
+    "indent_preview",
     "merge_label_maps",
     "name_field",
     "normalize_label",
@@ -43,6 +47,39 @@ UNIT_UNCONFIRMED = "PrivacyUnitUnconfirmed"
 
 _ARGUMENT_LIMIT = 4096
 """Characters in one argument of a trainer or a consent."""
+
+
+def count_drawn(
+    rounds: int, available: int, *, steps: int | None, epochs: float, batch_size: int
+) -> int:
+    """How many records `rounds` rounds draw from the `available` ones, counting repeated ones.
+
+    Only this total is rounded, so that rounds leave no gaps between their records.
+    """
+    if steps is not None:
+        return rounds * steps * batch_size
+    return max(rounds, round(rounds * epochs * available))
+
+
+def describe_shortfall(drawn: int, available: int) -> str | None:
+    """Say which share of the records a training draws, unless it draws all."""
+    if drawn >= available:
+        return None
+    share = f"{100 * drawn // available}%" if 100 * drawn >= available else "under 1%"
+    return f"all rounds together train on {drawn:,} of {available:,} records ({share})"
+
+
+def choose_answer_length(max_new_tokens: int | None, max_length: int) -> int:
+    """The most tokens of an answer in `predict` and in a model card's code."""
+    return max_new_tokens or min(256, max_length // 2)
+
+
+def indent_preview(parts: Iterable[str], limit: int) -> list[str]:
+    """The lines that show a record, without its middle if it has more than `limit` characters."""
+    text = "\n".join(parts)
+    if len(text) > limit:
+        text = f"{text[: limit // 2]} ... {text[-limit // 2 :]}"
+    return [f"  {line}" for line in text.splitlines()]
 
 
 def normalize_label(label: str) -> str:

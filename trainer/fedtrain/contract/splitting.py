@@ -8,6 +8,16 @@ DATA_FOLDER, KEYS_FOLDER = "data", "rehearsal-keys"
 TRAIN_FILE, TEST_FILE = "train.jsonl", "test.jsonl"
 REQUEST_FILE, RESULT_FILE = "request.json", "result.json"
 MAX_PARTICIPANTS = 50
+_SHORTEST, _LONGEST, _WINDOW = 256, 4096, 1024
+
+
+def choose_max_length(needed: int, context: int | None, *, is_plain_text: bool) -> int:
+    """A power of two that holds `needed` tokens, within the model's `context` and a CPU's memory.
+
+    Plain text loses nothing in shorter windows, which take less time.
+    """
+    fitting = max(_SHORTEST, 1 << (needed - 1).bit_length())
+    return min(fitting, _WINDOW if is_plain_text else _LONGEST, context or _LONGEST)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,6 +28,8 @@ class SplitRequest:
     file: str
     test_files: list[str]
     columns: dict[str, str]
+    context: list[str]
+    is_plain_text: bool
     split_by: str | None
     participants: int
     labels: list[str]
@@ -43,9 +55,10 @@ class SplitResult:
     """What was written.
 
     Attributes:
-        columns: The value of `recipe.data.columns` for the written files.
+        columns, context: The value of `recipe.data.columns` for the written files.
         labels: Each label's number of training records.
         answer_bytes: A length in UTF-8 that few answers of SFT exceed.
+        record_bytes: The length of SFT's longest record in UTF-8.
         shared_people: How many people have records at several participants.
         notes: Sentences on how the files were read, and on the records that were left out.
         roster: The fingerprint of a rehearsal's keys.
@@ -53,11 +66,50 @@ class SplitResult:
 
     recipe: str
     columns: dict[str, str]
+    context: list[str]
+    is_plain_text: bool
     labels: dict[str, int]
     multi_label: bool
     is_english: bool
     answer_bytes: int
+    record_bytes: int
     shared_people: int
     shares: list[SplitShare]
     notes: list[str] = field(default_factory=list)
     roster: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreviewRequest:
+    """The settings with which SFT will read the written files, which have `records` training
+    records. `model` is a name or a folder."""
+
+    model: str
+    records: int
+    columns: dict[str, str]
+    context: list[str]
+    is_plain_text: bool
+    system_prompt: str | None
+    max_new_tokens: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Preview:
+    """What the model's tokenizer makes of the training records, or of a sample of them.
+
+    Attributes:
+        max_length: The value that was chosen for `recipe.maxLength`.
+        width: The model's hidden size, if its config has one.
+        sampled: How many of the written records were read.
+        records, tokens: What the recipe made of those. Each window of a text is a record.
+        report: The recipe's lines on skipped and cut records, with its warnings.
+        shown: A title, and the first record as the model sees it.
+    """
+
+    max_length: int
+    width: int | None
+    sampled: int
+    records: int
+    tokens: int
+    report: list[str]
+    shown: list[str]

@@ -78,6 +78,12 @@ def fetch(
     return outcomes[0]
 
 
+def fetch_without_weights(name: str) -> Path:
+    """Download a model's config and tokenizer unless they are cached. Raises FetchError."""
+    patterns = [one for one in contract.BASE_FILES if "safetensors" not in one]
+    return _download(name, None, None, patterns)
+
+
 def _download(name: str, revision: str | None, cache: Path | None, patterns: Sequence[str]) -> Path:
     from huggingface_hub import snapshot_download
 

@@ -8,7 +8,6 @@ A model that is whole already is saved again by Transformers, which gives its te
 shapes of the original checkpoints. For some architectures, these differ from those in memory.
 """
 
-import json
 import logging
 import os
 import shutil
@@ -109,7 +108,8 @@ def _find_class(settings: Any) -> Any:
 
 def _save(model: Any, out: Path, dtype: str) -> None:
     _separate_t5_head(model)
-    model.to(torch.bfloat16 if dtype == "bf16" else torch.float32).save_pretrained(out)
+    # Unlike `to`, these leave complex buffers alone, of which Llama 4 has one.
+    (model.bfloat16() if dtype == "bf16" else model.float()).save_pretrained(out)
     config = out / "config.json"
     texts = older_readers.rewrite_texts({config.name: config.read_text(encoding="utf-8")})
     config.write_text(texts[config.name], encoding="utf-8")
@@ -178,7 +178,8 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
         compat.require_version("transformers", "5.24", "merges into MXFP4 weights wrongly")
     quantization = None
     if (adapter / BASE_CONFIG_FILE).exists():
-        trained = json.loads((adapter / BASE_CONFIG_FILE).read_text(encoding="utf-8"))
+        # Transformers has its own way to write an infinite number, as Mamba's configs have one.
+        trained, _ = transformers.PreTrainedConfig.get_config_dict(adapter / BASE_CONFIG_FILE)
         recorded = trained.pop("quantization_config", None)
         quantization = None if stored else _read_quantization(recorded)
         trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
@@ -198,6 +199,7 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
         model, report = load(dtype=torch.float32, output_loading_info=True)
     finally:
         logger.setLevel(level)
+    compat.repair_llama4(model)
     if stored is not None:
         model = _dequantize(model)
     if quantization is not None:

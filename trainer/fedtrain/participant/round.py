@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint import round_state
 from fedtrain.checkpoint.user_state import State
+from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.optim.correction import Correction, Steps
 from fedtrain.optim.proximal import Proximal
+from fedtrain.participant import seeds
 from fedtrain.participant.checkpointing import DEFAULT_EVERY, Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Submission
@@ -62,6 +64,7 @@ class Round:
     _submit: Submit = field(repr=False)
     _correction: Correction = field(repr=False, default_factory=Correction)
     _private: "PrivateRound | None" = field(repr=False, default=None)
+    _secret: str = field(repr=False, default="")
     _started: float = field(repr=False, default_factory=time.monotonic)
 
     def submit(
@@ -370,6 +373,19 @@ class Round:
             message = "rnd.personal_gradients() needs rounds(..., personal=a second model)"
             raise ContractError("NoPersonalModel", message)
         return self._personal.gradients()
+
+
+def get_task(rnd: Round) -> ParticipantTask | None:
+    """The round's task, for a recipe, or None outside a federation."""
+    return rnd._checkpointer.task
+
+
+def derive_seed(rnd: Round, number: int) -> int:
+    """The `seed` that this participant has in round `number`, for a recipe."""
+    task = get_task(rnd)
+    if task is None:
+        return rnd.seed
+    return seeds.derive(task.seed, number, task.participant, secret=rnd._secret)
 
 
 def begin_private_steps(rnd: Round, model: Any, optimizer: Any, **plan: Any) -> "PrivateSteps":

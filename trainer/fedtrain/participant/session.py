@@ -212,6 +212,7 @@ class Session:
             _submit=submit,
             _correction=correction,
             _private=self.private,
+            _secret=self.secret,
         )
 
     def _run_round(self, rnd: Round) -> Iterator[Round]:

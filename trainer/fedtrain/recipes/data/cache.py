@@ -7,9 +7,10 @@ person (int64), which says nothing about the person's id.
 
 import contextlib
 import fcntl
+import itertools
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +60,14 @@ class TokenDataset:
     def __reduce__(self) -> tuple[Any, ...]:
         """Give a data loader's workers the path, not a copy of the tokens."""
         return TokenDataset, (self.stem,)
+
+
+def split_record(record: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """The rows of a record, which are sequences that the model reads independently."""
+    if "lengths" not in record:
+        return [record]
+    spans = itertools.pairwise([0, *itertools.accumulate(record["lengths"])])
+    return [{name: record[name][a:b] for name in ("input_ids", "labels")} for a, b in spans]
 
 
 def _map(path: Path, dtype: type[np.generic]) -> NDArray[Any]:

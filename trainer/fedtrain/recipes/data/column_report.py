@@ -6,11 +6,10 @@ owner of the data gets all names.
 """
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
 
 LABEL_NAMES = (
@@ -22,11 +21,13 @@ PASSAGE_NAMES = ("context", "contexts", "input", "passage")
 WELL_KNOWN_NAMES = (
     *LABEL_NAMES,
     *PASSAGE_NAMES,
+    "history",
     "messages",
     "prompt",
     "question",
     "system",
     "text",
+    "tools",
 )
 PERSON_ID = re.compile(
     r"(patient(en)?|person|subject|participant|customer|client|user|member|author|speaker|pat|pt)"
@@ -35,6 +36,9 @@ PERSON_ID = re.compile(
 """What a column that identifies a person is usually called, in its normal form."""
 MAX_NAMES = 100  # JSON records can have ever new keys
 MAX_SHOWN, MAX_NAME_LENGTH = 20, 60
+
+Advise = Callable[[Sequence[str], Sequence[str]], Iterator[str]]
+"""See `Encoder.advise`."""
 
 
 @dataclass
@@ -48,8 +52,8 @@ class _Shape:
 class ColumnReport:
     """Collects the columns of records; `for_owner` says that only their owner sees the result."""
 
-    def __init__(self, columns: Columns, encoder: Encoder, *, for_owner: bool) -> None:
-        self._columns, self._encoder, self._for_owner = columns, encoder, for_owner
+    def __init__(self, columns: Columns, advise: Advise, *, for_owner: bool) -> None:
+        self._columns, self._advise, self._for_owner = columns, advise, for_owner
         self._shapes: dict[tuple[str, ...], _Shape] = {}
         self._last: object = None
 
@@ -82,12 +86,12 @@ class ColumnReport:
             for role in self._columns.context_roles:
                 if role not in used:
                     yield f"warning: no record has the column {self._columns.name(role)}"
-            yield from self._encoder.advise(used, _list_well_known(shape.unused))
+            yield from self._advise(used, _list_well_known(shape.unused))
 
     def warn_of_unused_ids(self) -> Iterator[str]:
         """For the owner only: name the columns that may identify records without a person."""
         names = {
-            folded: _quote(name)
+            folded: quote_name(name)
             for roles, shape in self._shapes.items()
             for folded, name in shape.unused.items()
             if "patient" not in roles and PERSON_ID.fullmatch(folded)
@@ -100,7 +104,7 @@ class ColumnReport:
 
     def _list_unused(self, shape: _Shape) -> str:
         if self._for_owner:
-            shown = [_quote(name) for name in list(shape.unused.values())[:MAX_SHOWN]]
+            shown = [quote_name(name) for name in list(shape.unused.values())[:MAX_SHOWN]]
         else:
             shown = _list_well_known(shape.unused)
         rest = len(shape.unused) - len(shown)
@@ -124,6 +128,6 @@ def _list_well_known(names: Collection[str]) -> list[str]:
     return [name for name in WELL_KNOWN_NAMES if name in names]
 
 
-def _quote(name: str) -> str:
+def quote_name(name: str) -> str:
     """Quote a name, and escape what a terminal would take for a command."""
     return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in name) + '"'

@@ -2,11 +2,11 @@
 
 import functools
 import unicodedata
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.decoding import decode_value
-from fedtrain.recipes.data.record_types import Location
+from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, MAX_TEXT_CHARACTERS, Location
 
 Shape = tuple[Sequence[str], Sequence[str]]
 """The roles of the columns that a record needs, and of those that it may have."""
@@ -46,6 +46,7 @@ class Columns:
         context: The names of the columns that get the roles `context 1`, `context 2` and so on.
         unread: See `Encoder.unread_formats`.
         whole_rows: Whether the readers also keep all other columns, in `Record.whole`.
+        has_long_texts: See `Encoder.has_long_texts`.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class Columns:
         *,
         unread: str = "",
         whole_rows: bool = False,
+        has_long_texts: bool = False,
     ) -> None:
         self._flatten, self._unread, self.whole_rows = flatten, unread, whole_rows
         self.context_roles = [f"context {number}" for number, _ in enumerate(context, 1)]
@@ -67,6 +69,12 @@ class Columns:
         self._shapes = [shape for shape in shapes if named <= set(shape[0])]
         if context:
             self._shapes = [s for s in self._shapes if set(s[0]) & set(CONTEXT_FOLLOWS)]
+        may_be_long = has_long_texts and any(tuple(s[0]) == ("text",) for s in self._shapes)
+        self.max_characters = MAX_TEXT_CHARACTERS if may_be_long else MAX_RECORD_CHARACTERS
+
+    def limit_characters(self, roles: Collection[str]) -> int:
+        """The most characters in a record with these roles; only a plain text may have more."""
+        return self.max_characters if "text" in roles else MAX_RECORD_CHARACTERS
 
     def name(self, role: str) -> str:
         return self._mapping.get(role, role)

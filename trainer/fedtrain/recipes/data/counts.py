@@ -2,14 +2,17 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord
+from fedtrain.recipes.data.encoding import Encoded
+from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord, Unwritable
 
 WARNING = "warning: "
 """A remark may begin with this, and its line in the log then does."""
+NOTABLE_SHARE = 0.03
+"""Above this share of cut records or empty answers, the owner gets a warning."""
 POSITION = re.compile(r" at character \d+")
 
 
@@ -26,10 +29,16 @@ class Counts:
     files: int
     used: int = 0
     cut: int = 0
+    incomplete: int = 0
+    """The records that are cut or shortened."""
+    windowed: int = 0
+    windows: int = 0
     held_out: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
     left_out: Counter[str] = field(default_factory=Counter)
     """Those of `skipped` that are not damaged, but rejected or not annotated."""
+    unwritable: Counter[str] = field(default_factory=Counter)
+    """Those of `skipped` that another model could learn."""
     remarks: Counter[str] = field(default_factory=Counter)
     first: dict[str, str] = field(default_factory=dict)
 
@@ -37,11 +46,21 @@ class Counts:
     def read(self) -> int:
         return self.used + self.skipped.total()
 
+    def add(self, record: Encoded) -> None:
+        self.used += 1
+        self.cut += record.was_cut
+        self.incomplete += record.was_cut or record.was_shortened
+        if record.is_windowed:
+            self.windowed += 1
+            self.windows += len(record.rows)
+
     def skip(self, location: Location, problem: UnusableRecord) -> None:
         kind = POSITION.sub("", str(problem))
         self.skipped[kind] += 1
         if isinstance(problem, LeftOut):
             self.left_out[kind] += 1
+        if isinstance(problem, Unwritable):
+            self.unwritable[kind] += 1
         self.first.setdefault(kind, f"{location}: {problem}")
 
     def remark(self, location: Location, remarks: Iterable[str]) -> None:
@@ -54,6 +73,8 @@ class Counts:
     def check(self) -> None:
         """Raise a `DataError` if there are no records, or more than a few are unusable."""
         unusable = self.skipped - self.left_out if self.used else self.skipped
+        if self.unwritable.total() < self.used:  # The model can learn most of the answers.
+            unusable = unusable - self.unwritable
         if unusable.total() > count_tolerated(self.used + unusable.total()):
             raise DataError(
                 "UnusableRecords",
@@ -73,8 +94,22 @@ class Counts:
         )
         if self.held_out:
             summary += f", held out {self.held_out}"
+        if self.windowed:
+            summary += f", split {self.windowed} into {self.windows} windows"
         skipped = (f"skipped {cause}" for cause in self.list_causes(self.skipped))
-        return [summary, *skipped, *self.list_causes(self.remarks)]
+        return [summary, *skipped, *self.list_causes(self.remarks), *self._warn(max_length)]
+
+    def _warn(self, max_length: int) -> Iterator[str]:
+        if self.incomplete > NOTABLE_SHARE * self.used:
+            yield (
+                f"{WARNING}{self.source}: {self.incomplete} of {self.used} records lose text at "
+                f"maxLength {max_length}; raise recipe.maxLength if the model and the memory allow"
+            )
+        if self.unwritable.total() > count_tolerated(self.read):
+            yield (
+                f"{WARNING}{self.source}: {self.unwritable.total()} of {self.read} records are "
+                f"skipped, as is {self.list_causes(self.unwritable)[0]}"
+            )
 
     def list_causes(self, kinds: Counter[str]) -> list[str]:
         return [

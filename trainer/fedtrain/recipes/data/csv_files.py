@@ -22,6 +22,7 @@ from fedtrain.recipes.data.record_types import (
     MultilineCell,
     Record,
     too_large_error,
+    unreadable_error,
 )
 
 # The first, ASCII's unit separator, wins for a table of one column, whose commas are then text.
@@ -36,6 +37,8 @@ def find_dialect(
     """Return the separator and the header, or None if no row at the top names the columns."""
     with open_text(path, encoding, private=private) as file:
         start = file.read(BLOCK)
+        start += file.readline(MAX_RECORD_CHARACTERS)  # the header may be wider than a block
+    csv.field_size_limit(2**31 - 1)  # `_Rows` and the lines above have limits of their own
     found = []
     for separator in SEPARATORS:
         reader = csv.reader(io.StringIO(start), delimiter=separator, skipinitialspace=True)
@@ -69,6 +72,9 @@ def read_csv(
     with open_text(path, encoding, private=private) as file:
         cast("io.TextIOWrapper", file).reconfigure(newline="")  # `_Rows` notes the line ends
         *_, last = (file.readline() for _ in range(end))
+        if len(last) > MAX_RECORD_CHARACTERS:
+            cause = f"the header has more than {MAX_RECORD_CHARACTERS:,} characters"
+            raise unreadable_error(location.at(end), f"{cause}; remove the unused columns")
         spaced = f"{separator} " in last
         if spaced:  # The reader has dropped these spaces, by which `read_rows` knows padding.
             names = [f" {name}" for name in names]
@@ -92,7 +98,6 @@ class _Rows:
     def __init__(
         self, file: TextIO, header: tables.Header, separator: str, *, spaced: bool, private: bool
     ) -> None:
-        csv.field_size_limit(2**31 - 1)  # `_size` is the limit
         self._file, self._separator, self._spaced, self._private = file, separator, spaced, private
         self._line, self._width = header[0], tables.measure_width(header[1])
         self._size = 0

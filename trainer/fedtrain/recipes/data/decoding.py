@@ -53,7 +53,7 @@ def choose_encoding(
     *,
     private: bool,
     stated: str | None = None,
-    keeps_old_reading: bool = False,
+    began_before_0_4: bool = False,
 ) -> str:
     """Return the codec for `open_text`, and add to `notes` what the log should say about it.
 
@@ -61,7 +61,7 @@ def choose_encoding(
 
     Raises:
         DataError: The file is not text, or it would be garbled. With `private` or
-            `keeps_old_reading`, the latter is only a warning.
+            `began_before_0_4`, the latter is only a warning.
     """
     if marked := _read_mark(path, location):
         return marked
@@ -71,7 +71,7 @@ def choose_encoding(
         likely = guess_encoding(path)
         encoding = _detect_encoding(path, location, likely, private=private)
         problem = describe_foreign(likely) if likely and "utf-16" not in encoding else None
-    if problem and not private and (stated or not keeps_old_reading):
+    if problem and not private and (stated or not began_before_0_4):
         raise unreadable_error(location, problem)
     if problem:
         notes.insert(0, f"warning: recipe.data.encoding: {location} is misread, because {problem}")
@@ -212,11 +212,11 @@ def decode_value(value: Any) -> Any:
     return value if implausible * 20 > len(foreign) else text
 
 
-def read_line(file: TextIO, *, private: bool) -> str | None:
+def read_line(file: TextIO, *, private: bool, limit: int = MAX_RECORD_CHARACTERS) -> str | None:
     """Return the next line, or None at the end of the file.
 
     Without `private`, a line that is too long fails the task, so its rest stays unread.
     """
-    line = file.readline(-1 if private else MAX_RECORD_CHARACTERS + 8)
+    line = file.readline(-1 if private else limit + 8)
     # Files that were joined have a byte order mark in the middle, and DOS ends one with Ctrl-Z.
     return line.lstrip("\ufeff").rstrip("\x1a") if line else None

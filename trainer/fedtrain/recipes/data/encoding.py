@@ -3,7 +3,7 @@
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -37,9 +37,12 @@ class Encoded:
         content: All values that decide the rows, by which copies of the record are recognized.
         labels: The position in `Encoder.label_names` of each of its labels or entities.
         was_cut: Whether the end of the record is missing.
+        was_shortened: Whether the middle of its prompt is missing.
+        is_windowed: Whether the rows are windows of a long text, of which each becomes a record.
         extra: Numbers for the recipe's own evaluation, which the model does not get.
         remarks: What the log should count, each completing "the record ..." without quoting it.
         test_remarks: More of them, which count only for a test record.
+        owner_remarks: More of them, which may quote the record, and so reach only its owner.
     """
 
     rows: Sequence[Row]
@@ -47,9 +50,16 @@ class Encoded:
     content: Sequence[str]
     labels: Sequence[int] = ()
     was_cut: bool = False
+    was_shortened: bool = False
+    is_windowed: bool = False
     extra: Integers = ()
     remarks: Sequence[str] = ()
     test_remarks: Sequence[str] = ()
+    owner_remarks: Sequence[str] = ()
+
+    def list_windows(self) -> list["Encoded"]:
+        """The records to store, which is this one unless it has windows."""
+        return [replace(self, rows=[row]) for row in self.rows] if self.is_windowed else [self]
 
 
 class Encoder(ABC):
@@ -63,6 +73,9 @@ class Encoder(ABC):
 
     unread_formats = ""
     """Well-known formats that lack the columns, for the error."""
+
+    has_long_texts = False
+    """Whether a plain text may have up to `MAX_TEXT_CHARACTERS`."""
 
     label_names: Sequence[str] = ()
     """The recipe's labels, if it has any. They are kinds of entities if `has_entities`."""

@@ -45,7 +45,7 @@ class Exports(ABC):
         others = {"text": "text", "patient": "patient", **options.columns}
         others.pop(role, None)
         self._taken = set(map(normalize_name, [*others.values(), *options.context]))
-        self._keeps_old_reading = options.keeps_old_reading
+        self._began_before_0_4 = options.began_before_0_4
 
     @abstractmethod
     def read_task(self, record: Members) -> object:
@@ -71,7 +71,7 @@ class Exports(ABC):
             return record
         flat = copy(record) if task is None else task | {"annotations": record["annotations"]}
         value = try_record(read, flat)
-        if not self._keeps_old_reading:
+        if not self._began_before_0_4:
             return flat | {self.names[0]: value}
         before = self.flatten_as_before(record)
         return before | {name: {NOW: value, BEFORE: before[name]} for name in self.find_own(before)}
@@ -189,10 +189,12 @@ def pick_annotation(value: object, what: str, *, old: bool = False) -> object:
     return value
 
 
-def warn_of_old_reading(before: object, now: object, difference: str) -> tuple[str, ...]:
+def warn_of_old_reading(
+    before: object, now: object, difference: str, version: str = "0.4.0"
+) -> tuple[str, ...]:
     """For `Encoded.remarks`: how a new training would read a record, if that is not `before`."""
     if now == before:
         return ()
     if isinstance(now, UnusableRecord):
         difference = f"skip it, since {now}"
-    return (f"warning: is misread as it was before 0.4.0; a new training would {difference}",)
+    return (f"warning: is misread as it was before {version}; a new training would {difference}",)

@@ -16,7 +16,6 @@ from fedtrain.recipes.data.decoding import (
     open_text,
 )
 from fedtrain.recipes.data.record_types import (
-    MAX_RECORD_CHARACTERS,
     DamagedRecord,
     Location,
     Record,
@@ -99,7 +98,7 @@ def read_file(
     *,
     private: bool,
     encoding: str | None = None,
-    keeps_old_reading: bool = False,
+    began_before_0_4: bool = False,
 ) -> Iterator[Record]:
     """Yield the records of a file, and add to `notes` what the log should say about it.
 
@@ -120,7 +119,7 @@ def read_file(
             notes,
             private=private,
             stated=encoding,
-            keeps_old_reading=keeps_old_reading,
+            began_before_0_4=began_before_0_4,
         )
     except DataError:
         if not private or extension not in TEXT:
@@ -170,9 +169,10 @@ def _read_text_file(
         raise columns.missing_error(location)
     else:
         with open_text(path, encoding, private=private) as file:
-            text = file.read(MAX_RECORD_CHARACTERS + 1)
-        if len(text) > MAX_RECORD_CHARACTERS:
-            yield Record(location, too_large_error("split the file, which is one record"))
+            text = file.read(columns.max_characters + 1)
+        if len(text) > columns.max_characters:
+            hint = "split the file, which is one record"
+            yield Record(location, too_large_error(hint, columns.max_characters))
         else:
             yield Record(location, {"text": text})
 

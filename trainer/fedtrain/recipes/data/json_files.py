@@ -32,6 +32,8 @@ SPLIT_OR_LIST = "split it, or if it holds many records, save those as one JSON l
 AMBIGUOUS = UnusableRecord("appears twice in the record")
 BETWEEN_MEMBERS = re.compile(r"[\s:,]*")
 ANSWER_ROLES = ("completion", "output")
+EXACT_ROLES = (*ANSWER_ROLES, "prompt", "messages", "conversations", "tools")
+"""The roles whose values may have JSON that the model reads, such as the arguments of a call."""
 
 
 def _build_object(pairs: list[tuple[str, object]]) -> dict[str, object]:
@@ -65,8 +67,8 @@ def parse_json(text: str) -> object:
 
 
 @dataclass(frozen=True, slots=True)
-class JsonAnswer:
-    """An object or list in one of the `ANSWER_ROLES`, with the JSON text of its whole record."""
+class JsonValue:
+    """An object or list in one of the `EXACT_ROLES`, with the JSON text of its whole record."""
 
     value: object
     record: str
@@ -74,19 +76,19 @@ class JsonAnswer:
     decode: Callable[[str], str] = field(default=str, compare=False)
 
     def find_text(self) -> str:
-        """The answer as the file spells it, whereas `value` has folded keys and no numbers."""
+        """The value as the file spells it, whereas `value` has folded keys and no numbers."""
         *_, text = _find_members(self.record, self.column)
         return self.decode(text)
 
 
 def decode_record(values: object) -> Any:
-    """Apply `decode_value` to a record's values, including those inside a `JsonAnswer`."""
+    """Apply `decode_value` to a record's values, including those inside a `JsonValue`."""
     if not isinstance(values, dict):
         return values
     decoded = decode_value(values)
-    for role, answer in values.items():
-        if isinstance(answer, JsonAnswer):
-            decoded[role] = replace(answer, value=decode_value(answer.value), decode=decode_value)
+    for role, exact in values.items():
+        if isinstance(exact, JsonValue):
+            decoded[role] = replace(exact, value=decode_value(exact.value), decode=decode_value)
     return decoded
 
 
@@ -130,23 +132,25 @@ def read_json(
         is_document = path.suffix.lower() == ".json" or DOCUMENT.match(file.read(BLOCK))
     with open_text(path, encoding, private=private) as file:
         if is_document:
-            document = _Document(file, location, has_columns)
+            document = _Document(file, location, has_columns, columns.max_characters)
             values = document.read_leniently() if private else document.read()
         else:
-            values = _read_lines(file, private=private)
+            values = _read_lines(file, columns.max_characters, private=private)
         yield from _pick_columns(values, columns, location, private=private)
 
 
-def _read_lines(file: TextIO, *, private: bool) -> Iterator[tuple[int, object]]:
+def _read_lines(file: TextIO, limit: int, *, private: bool) -> Iterator[tuple[int, object]]:
     for number in itertools.count(1):
-        if (line := read_line(file, private=private)) is None:
+        if (line := read_line(file, private=private, limit=limit)) is None:
             return
-        if len(line.rstrip("\n")) > MAX_RECORD_CHARACTERS:
-            yield number, too_large_error()
+        if len(line.rstrip("\n")) > limit:
+            yield number, too_large_error(limit=limit)
         elif line.strip():
             value = _attach_text(parse_json(line.rstrip().removesuffix(",")), line)
-            is_invalid = isinstance(value, UnusableRecord)
-            yield number, UnusableRecord(f"the record {value}") if is_invalid else value
+            if isinstance(value, UnusableRecord):
+                is_large = len(line.rstrip("\n")) > MAX_RECORD_CHARACTERS
+                value = too_large_error() if is_large else UnusableRecord(f"the record {value}")
+            yield number, value
 
 
 def _pick_columns(
@@ -170,10 +174,13 @@ def _pick_columns(
             if "patient" in value and "patient" not in roles.values():
                 roles.setdefault("patient", "patient")
             picked = {role: value.get(name) for role, name in roles.items()}
-            for role in ANSWER_ROLES:
+            for role in EXACT_ROLES:
                 if isinstance(picked.get(role), dict | list):
-                    picked[role] = JsonAnswer(picked[role], text, roles[role])
-            yield Record(here, picked, tuple(value), whole=whole)
+                    picked[role] = JsonValue(picked[role], text, roles[role])
+            if len(text.rstrip("\n")) > columns.limit_characters(roles):
+                yield Record(here, too_large_error())
+            else:
+                yield Record(here, picked, tuple(value), whole=whole)
         else:
             cause = f"the record is missing a column; expected {columns.describe()}"
             yield Record(here, UnusableRecord(cause), whole=whole)
@@ -185,9 +192,10 @@ class _Document:
     """A window on a JSON file, which has its records in one of the ways of `json_layout`."""
 
     def __init__(
-        self, file: TextIO, location: Location, has_columns: Callable[[object], bool]
+        self, file: TextIO, location: Location, has_columns: Callable[[object], bool], limit: int
     ) -> None:
         self._file, self._place, self._has_columns = file, location, has_columns
+        self._limit = limit
         self._text, self._at, self._line = file.read(MAX_RECORD_CHARACTERS + 16), 0, 1
         self._layout = json_layout.find_layout(self._text, DECODER, has_columns)
         self._advance(self._layout.offset)
@@ -301,13 +309,13 @@ class _Document:
             except json.JSONDecodeError as error:
                 # The window may end inside the record: in a string, or in its last few characters.
                 is_cut = error.msg.startswith("Unterminated") or error.pos > len(self._text) - 16
-                if is_cut and len(self._text) - self._at > MAX_RECORD_CHARACTERS + 16:
-                    return line, too_large_error(hint)
+                if is_cut and len(self._text) - self._at > self._limit + 16:
+                    return line, too_large_error(hint, self._limit)
                 if not (is_cut and self._extend()):
                     line += self._text.count("\n", self._at, error.pos)
                     return line, DamagedRecord("the file is not valid JSON")
-        if end - self._at > MAX_RECORD_CHARACTERS:
-            return line, too_large_error(hint)
+        if end - self._at > self._limit:
+            return line, too_large_error(hint, self._limit)
         value = _attach_text(value, self._text[self._at : end])
         self._advance(end)
         return line, value
@@ -332,6 +340,7 @@ class _Document:
         self._at = to
 
     def _extend(self) -> bool:
-        if block := self._file.read(BLOCK):
+        # A record is parsed again after each call, so the window of a long one doubles.
+        if block := self._file.read(max(BLOCK, len(self._text) - self._at)):
             self._text, self._at = self._text[self._at :] + block, 0
         return bool(block)

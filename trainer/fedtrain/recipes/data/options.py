@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from fedtrain.contract import normalize_encoding
+from fedtrain.contract import READING, normalize_encoding
 from fedtrain.errors import ContractError
 
 
@@ -26,8 +26,8 @@ class DataOptions:
             person, and is skipped whatever is wrong with it.
         for_owner: Whether only the owner of the data sees the log, which may then quote the files.
         encoding: The encoding of the text files, or None to recognize it.
-        keeps_old_reading: Whether the training began before 0.4.0. It then gets the same records as
-            it did, and only warnings where today's readers would read or refuse others.
+        reading: The `READING` with which the training began. With a lower one, it gets the same
+            records as it did, and only warnings where today's readers would read or refuse others.
     """
 
     files: tuple[str, ...]
@@ -41,11 +41,19 @@ class DataOptions:
     private: bool = False
     for_owner: bool = False
     encoding: str | None = None
-    keeps_old_reading: bool = False
+    reading: int = READING
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():
             raise ContractError("BadRecipe", problem)
+
+    @property
+    def began_before_0_4(self) -> bool:
+        return self.reading < 2
+
+    @property
+    def began_before_0_5(self) -> bool:
+        return self.reading < 3
 
     @property
     def counts_without_ids(self) -> bool:

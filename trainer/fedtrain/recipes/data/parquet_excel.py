@@ -70,7 +70,7 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
             header = file.schema_arrow.names
             names = {role: header[at] for role, at in columns.locate(header, location).items()}
             is_export = columns.is_export(header)
-            pick = partial(_pick_export, columns) if is_export else partial(_pick, names=names)
+            pick = partial(_pick_export, columns) if is_export else partial(_pick, columns, names)
             wanted = None if columns.whole_rows or is_export else list(set(names.values()))
             batches = file.iter_batches(64, columns=wanted, use_threads=False)
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
@@ -98,19 +98,21 @@ def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
             yield from _split(batch.slice(at, 1))
 
 
-def _pick(row: Mapping[str, object], names: Mapping[str, str]) -> dict[str, object]:
-    return _limit_size({role: stringify(row[name]) for role, name in names.items()})
+def _pick(
+    columns: Columns, names: Mapping[str, str], row: Mapping[str, object]
+) -> dict[str, object]:
+    return _limit_size({role: stringify(row[name]) for role, name in names.items()}, columns)
 
 
-def _limit_size(values: dict[str, object]) -> dict[str, object]:
-    if _count_characters(values) > MAX_RECORD_CHARACTERS:
-        raise too_large_error()
+def _limit_size(values: dict[str, object], columns: Columns) -> dict[str, object]:
+    if _count_characters(values) > (limit := columns.limit_characters(values)):
+        raise too_large_error(limit=limit)
     return values
 
 
 def _pick_export(columns: Columns, row: Mapping[str, object]) -> dict[str, object]:
     values, _ = columns.pick_row(list(row), [stringify(cell) for cell in row.values()])
-    return _limit_size(values)
+    return _limit_size(values, columns)
 
 
 def read_workbook(

@@ -8,6 +8,8 @@ from fedtrain.errors import DataError
 
 # Tokenizing takes some hundred bytes of memory for each character, so a record needs a limit.
 MAX_RECORD_CHARACTERS = 1_000_000
+MAX_TEXT_CHARACTERS = 16_000_000
+"""The limit for a plain text, such as a book, which is tokenized in parts."""
 
 T = TypeVar("T")
 
@@ -41,6 +43,10 @@ class DamagedRecord(UnusableRecord):
 
 class LeftOut(UnusableRecord):
     """A record that its annotator rejected or that nobody annotated, which is no damage."""
+
+
+class Unwritable(UnusableRecord):
+    """A sound record whose answer the model's tokenizer cannot write."""
 
 
 class MultilineCell(str):
@@ -86,8 +92,8 @@ def unreadable_error(location: Location, cause: str) -> DataError:
     return DataError("DataUnreadable", f"{location}: {cause}")
 
 
-def too_large_error(hint: str = "split it") -> DamagedRecord:
-    cause = f"the record has more than {MAX_RECORD_CHARACTERS:,} characters; {hint}"
+def too_large_error(hint: str = "split it", limit: int = MAX_RECORD_CHARACTERS) -> DamagedRecord:
+    cause = f"the record has more than {limit:,} characters; {hint}"
     return DamagedRecord(cause, "RecordTooLarge")
 
 

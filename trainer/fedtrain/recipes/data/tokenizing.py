@@ -9,7 +9,7 @@ from fedtrain.contract import VERSION
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import people
 from fedtrain.recipes.data.cache import write_tokens
-from fedtrain.recipes.data.column_report import ColumnReport
+from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import ContentReport, join_first
 from fedtrain.recipes.data.counts import Counts
@@ -51,6 +51,7 @@ class TokenizePass:
             encoder.flatten,
             options.context,
             unread=encoder.unread_formats,
+            has_long_texts=encoder.has_long_texts,
         )
 
     def describe(self) -> str:
@@ -68,8 +69,8 @@ class TokenizePass:
         `source` is the field that matched the files `names`.
         """
         options, counts, notes = self._options, Counts(source, len(names)), list[str]()
-        known, unknown = people.People(names), UnknownLabels()
-        report = ColumnReport(self._columns, self._encoder, for_owner=options.for_owner)
+        known, unknown, quoting = people.People(names), UnknownLabels(), Counts(source, len(names))
+        report = ColumnReport(self._columns, self._encoder.advise, for_owner=options.for_owner)
         contents, only_left_out = ContentReport(source, self._encoder), dict[str, bool]()
         with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
             for name in names:
@@ -93,25 +94,28 @@ class TokenizePass:
                         person = known.number_by_content(
                             found.record.content, name, record.location.file
                         )
-                    (hold_out if found.is_held_out else keep)(found.record, person)
+                    # All windows of a text have its person, and are on its side of the split.
+                    for window in found.record.list_windows():
+                        (hold_out if found.is_held_out else keep)(window, person)
                     contents.add(found.record, record.location)
-                    counts.used += 1
+                    counts.add(found.record)
+                    if len(quoting.remarks) < MAX_NAMES:
+                        quoting.remark(record.location, found.record.owner_remarks)
                     counts.remark(record.location, found.record.remarks)
                     if found.is_held_out or source == TEST_FILES:
                         counts.remark(record.location, found.record.test_remarks)
-                    counts.cut += found.record.was_cut
                     counts.held_out += found.is_held_out
         lost = contents.list_lost(unknown.guess_meanings(self._encoder.label_names))
         empty = [name for name, is_empty in only_left_out.items() if is_empty]
         losses = [f"{source}: {loss}" for loss in _find_losses(unknown, lost, empty)]
-        quotes = list(unknown.describe())
+        quotes = [*unknown.describe(), *quoting.list_causes(quoting.remarks)[:MAX_NOTES]]
         if lost:
             quotes.append(f"warning: {source}: only skipped records have {join_first(lost)}")
         lines = [*counts.describe(options.max_length), *report.describe(), *contents.describe()]
         if not options.private:  # With a budget, one record would decide whether the task fails.
             try:
                 counts.check()
-                if losses and not options.keeps_old_reading:
+                if losses and not options.began_before_0_4:
                     raise DataError("UnusableRecords", losses[0])
             except DataError:
                 for line in [*lines, *quotes]:
@@ -136,7 +140,7 @@ class TokenizePass:
             notes,
             private=self._options.private,
             encoding=self._options.encoding,
-            keeps_old_reading=self._options.keeps_old_reading,
+            began_before_0_4=self._options.began_before_0_4,
         )
 
     def _try_to_encode(self, record: Record) -> _Encoded | UnusableRecord:
@@ -149,6 +153,8 @@ class TokenizePass:
             return try_record(self._encode, values, record.document)
         try:
             return self._encode(values, record.document)
+        except DamagedRecord as problem:
+            raise DataError(problem.reason, f"{record.location}: {problem}") from None
         except UnusableRecord as problem:
             return problem
 

@@ -4,15 +4,17 @@ import unicodedata
 from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from fedtrain.recipes.data import DataOptions, Encoded, Row
 from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.json_files import ANSWER_ROLES
 from fedtrain.recipes.data.lists import read_words
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.data.values import read_text
-from fedtrain.recipes.sft.examples import read_turns
+from fedtrain.recipes.sft.examples import read_conversation
+from fedtrain.recipes.sft.messages import Turn, read_turns
 from fedtrain.recipes.sft.questions import has_question, read_question
 from fedtrain.recipes.token_classification.entities import OUTSIDE
 from fedtrain.recipes.training.batches import Record
@@ -38,12 +40,12 @@ class Predictor(ABC):
     columns: Sequence[str] = ("prediction",)
 
     def __init__(self, runner: ModelRunner, options: DataOptions) -> None:
-        self._runner = runner
+        self._runner, self._options = runner, options
         self._recipe: Any = runner.recipe
         self.encoder: Any = self._recipe.create_encoder(options)
         self._truth_roles = {role for needed, _ in self.encoder.shapes for role in needed[1:]}
         self._sums, self.scored = self._recipe.create_sums(), 0
-        self.cut_answers = 0
+        self.cut_answers = self.empty_answers = 0
 
     def find_truth(self, values: Values, columns: Columns) -> object:
         """The record's value for the true result, or None if it has none."""
@@ -157,29 +159,30 @@ class AnswerPredictor(Predictor):
     """Answers a prompt, or the last message of the user in a conversation."""
 
     def find_truth(self, values: Values, columns: Columns) -> object:
-        role = _find_conversation(values)
+        role = next((role for role in ("messages", "conversations") if role in values), None)
         if role is None:
             return super().find_truth(values, columns)
         turns = read_turns(values[role], f"column {columns.name(role)}")
-        return turns[-1].content if turns and turns[-1].role == "assistant" else None
+        return turns[-1] if turns and turns[-1].role == "assistant" else None
 
     def choose_input(self, values: Values, columns: Columns, tested: Encoded | None) -> Encoded:
         # A test falls back on an earlier answer of a conversation if the last one does not fit.
         return self._encode_input(values, columns)
 
     def _encode_input(self, values: Values, columns: Columns) -> Encoded:
+        try:
+            turns = list(read_conversation(values, columns, self._options))
+        except UnusableRecord:  # The answer may be missing, which only the scores need.
+            asking = {role: one for role, one in values.items() if role not in ANSWER_ROLES}
+            turns = list(read_conversation(asking, columns, self._options))
+        while turns and turns[-1].role == "assistant":
+            turns.pop()
+        if not any(turn.role == "user" for turn in turns):
+            raise UnusableRecord("the conversation has no message of the user")
         empty = self._recipe.tokenizer.eos_token  # the only answer that every tokenizer knows
-        if role := _find_conversation(values):
-            turns = read_turns(values[role], f"column {columns.name(role)}")
-            while turns and turns[-1].role == "assistant":
-                turns.pop()
-            if not any(turn.role == "user" for turn in turns):
-                raise UnusableRecord("the conversation has no message of the user")
-            messages = [{"role": t.role, "content": t.content, "weight": "0"} for t in turns]
-            values = {**values, role: [*messages, {"role": "assistant", "content": empty}]}
-        else:
-            values = {**values, "completion" if "prompt" in values else "output": empty}
-        encoded: Encoded = self.encoder.encode(values, columns)
+        answer = Turn("assistant", empty, learned=True, tools=turns[-1].tools)
+        asked = (*(replace(turn, learned=False) for turn in turns), answer)
+        encoded: Encoded = self.encoder.encode_conversation(asked)
         if not has_question(_make_record(encoded)):
             raise UnusableRecord("the prompt leaves no room for an answer; raise --max-length")
         return encoded
@@ -202,11 +205,9 @@ class AnswerPredictor(Predictor):
         self.scored += len(tested)
         for prompt in asked:
             self.cut_answers += len(answers[prompt]) >= self._recipe.args.max_new_tokens
-            yield [scorer.decode(answers[prompt])]
-
-
-def _find_conversation(values: Values) -> str | None:
-    return next((role for role in ("messages", "conversations") if role in values), None)
+            text = scorer.decode(answers[prompt])
+            self.empty_answers += not text
+            yield [text]
 
 
 PREDICTORS: Mapping[str, type[Predictor]] = {

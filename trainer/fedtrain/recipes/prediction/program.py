@@ -30,6 +30,7 @@ from fedtrain.recipes.prediction.models import load_recipe
 from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout
 from fedtrain.recipes.prediction.predictors import PREDICTORS, Case, Predictor
 from fedtrain.recipes.prediction.settings import read_settings
+from fedtrain.recipes.sft.answers import describe_empty
 from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
 from fedtrain.recipes.training.loading import has_fast_bf16
 from fedtrain.recipes.training.runner import ModelRunner
@@ -181,8 +182,7 @@ class _CaseReader:
         except UnusableRecord as problem:
             self.counts.skip(record.location, problem)
             return problem.with_traceback(None)
-        self.counts.used += 1
-        self.counts.cut += case.asked.was_cut
+        self.counts.add(case.asked)
         self.counts.remark(record.location, case.asked.remarks)
         for row in case.asked.rows:
             self._tokens += len(row.ids)
@@ -222,6 +222,8 @@ class _CaseReader:
         if predictor.cut_answers:
             answers = _count(predictor.cut_answers, "answer")
             yield f"{answers} may be cut short; raise --max-new-tokens"
+        if predictor.empty_answers:
+            yield f"warning: {describe_empty(predictor.empty_answers, counts.used)}"
         # A wholly empty column is yet to be filled, and doesn't say that no label applies.
         if not self._has_truth:
             return

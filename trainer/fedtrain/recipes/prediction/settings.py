@@ -11,7 +11,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import EVALUATE_ONLY, HEAD_CONFIG_FILE, RECIPE_FILE, RECIPE_OPTIONS, RECIPES
+from fedtrain.contract import (
+    EVALUATE_ONLY,
+    HEAD_CONFIG_FILE,
+    RECIPE_FILE,
+    RECIPE_OPTIONS,
+    RECIPES,
+    choose_answer_length,
+)
 from fedtrain.errors import ContractError
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.files.lora_pairs import CONFIG_FILE
@@ -30,8 +37,6 @@ _FLAG_ROLES = {
 }
 """The roles that `--text` and `--label` name."""
 _INPUT_ROLES = {"text", "tokens", "prompt", "messages"}
-_NEW_TOKENS = 256
-"""The longest answer if the training generated none, unless that is over half of maxLength."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,5 +149,5 @@ def _set_generation(args: argparse.Namespace, tuning: Tuning, flags: argparse.Na
         args.system_prompt = flags.system_prompt
     args.max_new_tokens = flags.max_new_tokens or args.max_new_tokens
     if args.max_new_tokens is None:
-        args.max_new_tokens = limit = min(_NEW_TOKENS, tuning.max_length // 2)
+        args.max_new_tokens = limit = choose_answer_length(None, tuning.max_length)
         log(f"the training has no maxNewTokens, so an answer has up to {limit} tokens")

@@ -12,6 +12,7 @@ from fedtrain.participant.sample_answers import Sample, SampleAnswers
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.sft.generation import Generator
 from fedtrain.recipes.sft.questions import Question, has_question
+from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.template import ChatTemplate, Frame
 from fedtrain.recipes.sft.text_scores import count_answer
 from fedtrain.recipes.training.batches import Record, Records
@@ -39,20 +40,33 @@ def _hash_record(record: Record) -> bytes:
     return blake3(np.array([*record["input_ids"], *record["labels"]], "<i4").tobytes()).digest(8)
 
 
+def find_first_token(tokenizer: Tokenizer) -> int | None:
+    """The BOS token, if each answer of an encoder-decoder model begins with it, as BART's do."""
+    bos: int | None = tokenizer.bos_token_id
+    return bos if tokenizer(text_target="")["input_ids"][:1] == [bos] else None
+
+
+def describe_empty(count: int, total: int) -> str:
+    return (
+        f"{count} of {total} generated answers are empty, because the model stops at once or does "
+        "not finish its thought; train for longer, or allow longer answers"
+    )
+
+
 class AnswerScorer:
     """Scores a model's answers, and remembers the first few for the owner of the data."""
 
-    def __init__(self, model: Any, tokenizer: Tokenizer, max_new_tokens: int) -> None:
+    def __init__(
+        self, model: Any, tokenizer: Tokenizer, max_new_tokens: int, *, old: bool = False
+    ) -> None:
+        """With `old`, decode as versions before 0.5.0 did."""
         self._model, self._tokenizer = model, tokenizer
-        self._generator = Generator(model, max_new_tokens)
-        self._samples: list[Sample] = []
         has_encoder = model.config.is_encoder_decoder
+        first = find_first_token(tokenizer) if has_encoder and not old else None
+        self._generator = Generator(model, max_new_tokens, first_token=first)
+        self._samples: list[Sample] = []
         self._frame = Frame(cue="") if has_encoder else ChatTemplate(tokenizer).frame
-        self._skipped = {
-            number
-            for number, token in tokenizer.added_tokens_decoder.items()
-            if token.special and not self._frame.is_marker(token.content)
-        }
+        self.decode = ReplyDecoder(tokenizer, self._frame).decode
 
     def generate(
         self, prompts: Sequence[Sequence[int]], *, tokens: int, size: int | None
@@ -61,18 +75,14 @@ class AnswerScorer:
         tokens = _CPU_TOKENS if self._model.device.type == "cpu" else tokens
         return self._generator.generate(prompts, tokens=tokens, size=size)
 
-    def decode(self, ids: Sequence[int]) -> str:
-        text = self._tokenizer.decode([n for n in ids if n not in self._skipped])
-        return self._frame.find_reply(text, is_generated=True).strip()
-
     def count(self, question: Question, ids: Sequence[int]) -> list[float]:
-        """`count_answer` of the generated tokens `ids`."""
+        """`count_answer` of the generated tokens `ids`, and whether that answer is empty."""
         answer = self.decode(ids)
         expected = self._frame.find_reply(question.expected, is_generated=False)
         expected = expected.removesuffix(self._tokenizer.eos_token).strip()
         if len(self._samples) < _SAMPLES:
             self._samples.append(Sample(self._tokenizer.decode(question.prompt), expected, answer))
-        return count_answer(answer, expected)
+        return [*count_answer(answer, expected), not answer]
 
     def take_samples(self) -> SampleAnswers:
         """The first answers since the last call."""

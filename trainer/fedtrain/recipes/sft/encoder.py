@@ -1,23 +1,24 @@
 """Reads a record as a conversation or a text, and returns its tokens."""
 
+import functools
 import json
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
+from fedtrain.contract import READING
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
-from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
+from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context, quote_name
 from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.encoding import Tokenizer, find_unknown_token
+from fedtrain.recipes.data.exports import warn_of_old_reading
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
-from fedtrain.recipes.sft.examples import (
-    Example,
-    Turn,
-    add_system_prompt,
-    build_example,
-    leave_out_rejected,
-)
+from fedtrain.recipes.sft.examples import Example, add_system_prompt, build_example
+from fedtrain.recipes.sft.formats import flatten_record
+from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.pairs import PairTokenizer
 from fedtrain.recipes.sft.questions import Question, extract_prompt, find_question, pack_extra
+from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.shortening import shorten_prompts
 from fedtrain.recipes.sft.tokens import ChatTokenizer
 
@@ -59,40 +60,26 @@ class ExampleEncoder(Encoder):
         self._options, self._system_prompt = options, system_prompt
         self._pairs = PairTokenizer(tokenizer, options) if separate_answers else None
         self._chat = self._pairs or ChatTokenizer(tokenizer, options, stops)
+        self.has_long_texts = not options.began_before_0_5
         if separate_answers:
             self.shapes = [shape for shape in self.shapes if "text" not in shape[0]]
 
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
-        return leave_out_rejected(self._options, record)
+        return flatten_record(self._options, record)
 
     def describe(self) -> object:
         reading = [self._max_new_tokens, self._shorten]
         return ["SFT", self._system_prompt, reading, self._chat.describe()]
 
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
-        if "system" in used:
-            yield (
-                "column system is the system prompt of its record; it is ignored if you name the "
-                "others in recipe.data.columns"
-            )
-        # This is no error, because a training that began with an earlier version must resume.
-        labels = [name for name in unused if name in LABEL_NAMES]
-        if labels and "text" in used and "text" not in self._options.columns:
-            yield (
-                f"warning: the model learns plain text and never sees column {labels[0]}; to "
-                "predict that column, use the recipe TextClassification, or set "
-                f"recipe.data.columns to {{prompt: text, completion: {labels[0]}}}"
-            )
-        if not {"messages", "conversations"} & set(used):
-            yield from advise_context(unused)
+        return advise_columns(self._options, used, unused)
 
     def rehearse(self) -> None:
         options = self._options
         text = ("word " * options.max_length)[:MAX_RECORD_CHARACTERS]
         chat = (Turn("user", "word"), Turn("assistant", text, learned=True))
-        example = add_system_prompt(
-            text if "text" in options.columns else chat, self._system_prompt
-        )
+        is_text = "text" in options.columns
+        example = text if is_text else add_system_prompt(chat, self._system_prompt)
         message = try_record(self._find_problem, example)
         if isinstance(message, UnusableRecord):
             message = f"model.base cannot tokenize a made-up record: {message}"
@@ -109,8 +96,33 @@ class ExampleEncoder(Encoder):
         return ""
 
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        example = build_example(values, columns, json_answers=not self._options.keeps_old_reading)
-        kept = whole = add_system_prompt(example, self._system_prompt)
+        example = build_example(values, columns, self._options)
+        if isinstance(example, str):
+            return self._encode_text(example)
+        encoded = self.encode_conversation(example)
+        if not self._options.began_before_0_5:
+            return encoded
+        now = try_record(build_example, values, columns, replace(self._options, reading=READING))
+        if isinstance(now, tuple):
+            now = tuple(replace(turn, ignored=()) for turn in now)
+        remarks = warn_of_old_reading(example, now, "not learn its marked answers", "0.5.0")
+        return replace(encoded, remarks=[*encoded.remarks, *remarks])
+
+    def _encode_text(self, text: str) -> Encoded:
+        rows, was_cut = self._chat.encode(text)
+        return Encoded(
+            rows=rows,
+            key=text,
+            content=[text],
+            was_cut=was_cut,
+            is_windowed=len(rows) > 1,
+            extra=pack_extra(None, was_cut=was_cut),
+        )
+
+    def encode_conversation(self, turns: tuple[Turn, ...]) -> Encoded:
+        """Like `encode`, for turns of which at least one is learned."""
+        whole = add_system_prompt(turns, self._system_prompt)
+        kept: Example = whole
         if self._shorten:
             limit = self._options.max_length
             measure = self._pairs.encode_prompt if self._pairs else self._chat.encode
@@ -119,34 +131,60 @@ class ExampleEncoder(Encoder):
         remarks = [] if kept == whole else ["lost the middle of its prompt"]
         if self._pairs:
             remarks += self._pairs.check_unknown(kept, rows[0])
+        elif any(t in turn.content for turn in turns if turn.role == "user" for t in self._markup):
+            remarks.append(
+                "warning: has a prompt with tokens of the chat template, which is then applied a "
+                "second time; remove them, or store the whole record as a plain text"
+            )
         question = self._find_question(whole, kept, rows) if self._max_new_tokens else None
-        if isinstance(example, str):
-            key, content = example, [example]
-        else:
-            key = json.dumps([turn.content for turn in example if turn.role != "system"])
-            content = [str(part) for t in example for part in (t.role, t.content, t.learned)]
         # An answer of its own is tested whole, even if its prompt was cut.
         is_whole = self._pairs and rows[0].labels[-1] == self._tokenizer.eos_token_id
-        extra = pack_extra(question, was_cut=was_cut and not is_whole)
-        if was_cut and not is_whole and not isinstance(example, str):
+        if was_cut and not is_whole:
             remarks.append("lost the end of its answer")
         return Encoded(
             rows=rows,
-            key=key,
-            content=content,
+            key=json.dumps([turn.content for turn in turns if turn.role != "system"]),
+            content=[part for turn in turns for part in _list_content(turn)],
             was_cut=was_cut,
-            extra=extra,
+            was_shortened=kept != whole,
+            extra=pack_extra(question, was_cut=was_cut and not is_whole),
             remarks=remarks,
             test_remarks=self._check_length(question.expected) if question else (),
+            owner_remarks=warn_of_ignored_keys(turns),
         )
+
+    @functools.cached_property
+    def _markup(self) -> list[str]:
+        """The special tokens with which the template begins and ends an answer."""
+        assert isinstance(self._chat, ChatTokenizer)
+        frame = self._chat.template.frame
+        added = self._tokenizer.added_tokens_decoder.values()
+        special = (token.content for token in added if token.special and token.content.strip())
+        written = frame.cue + frame.ending if self._chat.template.source else ""
+        return [token for token in special if token in written and not frame.is_marker(token)]
 
     def _find_question(self, whole: Example, kept: Example, rows: list[Row]) -> Question | None:
         # What a causal model keeps for training depends on the answer, which is unknown in use.
         if self._shorten and not self._pairs:
-            return find_question(whole, self._shorten_question)
-        return find_question(
-            kept, lambda own: extract_prompt(rows if own == kept else self._chat.encode(own)[0])
-        )
+            return find_question(whole, self._shorten_question, self._write_expected)
+
+        def encode_prompt(own: Example) -> list[int]:
+            return extract_prompt(rows if own == kept else self._chat.encode(own)[0])
+
+        return find_question(kept, encode_prompt, self._write_expected)
+
+    def _write_expected(self, turns: tuple[Turn, ...]) -> str:
+        """The last turn as the model should reply, which for tool calls the template decides."""
+        if not turns[-1].calls:
+            return turns[-1].content
+        assert isinstance(self._chat, ChatTokenizer)
+        text, _ = self._chat.write_answer(turns, self._chat.template.render_prompt(turns[:-1]))
+        return self._replies.decode(self._tokenizer.encode(text, add_special_tokens=False))
+
+    @functools.cached_property
+    def _replies(self) -> ReplyDecoder:
+        assert isinstance(self._chat, ChatTokenizer)
+        return ReplyDecoder(self._tokenizer, self._chat.template.frame)
 
     def _shorten_question(self, example: Example) -> list[int]:
         """The prompt, shortened as if its answer had `max_new_tokens` tokens."""
@@ -166,3 +204,46 @@ class ExampleEncoder(Encoder):
         if len(self._tokenizer.encode(text, add_special_tokens=False, verbose=False)) <= limit:
             return []
         return [f"has an answer longer than maxNewTokens {limit}, which limits its scores"]
+
+
+def advise_columns(
+    options: DataOptions, used: Sequence[str], unused: Sequence[str]
+) -> Iterator[str]:
+    """See `Encoder.advise`."""
+    if "system" in used:
+        yield (
+            "column system is the system prompt of its record; it is ignored if you name the "
+            "others in recipe.data.columns"
+        )
+    # This is no error, because a training that began with an earlier version must resume.
+    labels = [name for name in unused if name in LABEL_NAMES]
+    if labels and "text" in used and "text" not in options.columns:
+        yield (
+            f"warning: the model learns plain text and never sees column {labels[0]}; to "
+            "predict that column, use the recipe TextClassification, or set "
+            f"recipe.data.columns to {{prompt: text, completion: {labels[0]}}}"
+        )
+    if not {"messages", "conversations"} & set(used):
+        yield from advise_context(unused)
+
+    for name, others in (("history", "instruction and output"), ("tools", "messages")):
+        if name in unused and "text" not in used:
+            yield (
+                f"warning: the model does not see column {name}, which is read only beside "
+                f"{others}, and only if you name no columns"
+            )
+
+
+def warn_of_ignored_keys(turns: Sequence[Turn]) -> list[str]:
+    """For `Encoded.owner_remarks`, because such a key may mark an answer as bad."""
+    keys = dict.fromkeys(key for turn in turns for key in turn.ignored)
+    return [
+        f"warning: has a message with the key {quote_name(key[:60])}, which is ignored; to keep "
+        "an answer from being learned, give it weight 0"
+        for key in keys
+    ]
+
+
+def _list_content(turn: Turn) -> list[str]:
+    parts = [turn.role, turn.content, str(turn.learned)]
+    return parts if turn.is_plain else [*parts, turn.reasoning, str(turn.calls)]

@@ -11,8 +11,8 @@ from torch.nn import functional
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch
-from fedtrain.recipes.training.heads import read_global_config
 from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.training.stored_model import read_global_config
 
 MODEL_TYPES = ("t5", "mt5", "umt5", "bart", "pegasus")
 """Those whose loss a test compares with Transformers' own. Others, such as mBART and NLLB, need

@@ -1,110 +1,117 @@
 """Makes a conversation or a text of a record's values."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
-from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.exports import Members, is_from_prodigy, judge_prodigy_answer
-from fedtrain.recipes.data.json_files import ANSWER_ROLES, JsonAnswer, parse_json
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.json_files import ANSWER_ROLES, JsonValue, parse_json
 from fedtrain.recipes.data.options import DataOptions
-from fedtrain.recipes.data.record_types import UnusableRecord, try_record
+from fedtrain.recipes.data.record_types import (
+    LeftOut,
+    UnusableRecord,
+    try_record,
+)
 from fedtrain.recipes.data.values import read_text
-
-SPEAKERS = {
-    "system": "system",
-    "developer": "system",
-    "user": "user",
-    "human": "user",
-    "assistant": "assistant",
-    "gpt": "assistant",
-    "model": "assistant",
-}
-# Training on a conversation without these parts would teach something else than its author meant.
-UNSUPPORTED = ("tool calls", "function call", "reasoning", "reasoning content", "thinking")
-_LEARNED_ROLES = (*ANSWER_ROLES, "messages", "conversations", "text")
-
-
-@dataclass(frozen=True, slots=True)
-class Turn:
-    role: str
-    content: str
-    learned: bool = False
-
+from fedtrain.recipes.sft.formats import WrongFormat
+from fedtrain.recipes.sft.messages import SPEAKERS, Turn, is_empty, read_tools, read_turns
 
 Example = str | tuple[Turn, ...]  # a text, which is learned whole, or a conversation
 
 
-def leave_out_rejected(options: DataOptions, record: Members) -> Members:
-    """See `Encoder.flatten`. If Prodigy's record is left out, the cause replaces its answer."""
-    if options.keeps_old_reading or not is_from_prodigy(record):
-        return record
-    others = [name for role, name in options.columns.items() if role not in _LEARNED_ROLES]
-    taken = set(map(normalize_name, others))
-    learned = {normalize_name(options.columns.get(role, role)) for role in _LEARNED_ROLES} - taken
-    left_out = judge_prodigy_answer(record["answer"], is_learned="answer" in learned)
-    if left_out is None or "answer" in taken:
-        return record
-    return record | dict.fromkeys(learned & record.keys(), left_out)
-
-
-def build_example(
-    values: Mapping[str, object], columns: Columns, *, json_answers: bool = True
-) -> Example:
+def build_example(values: Mapping[str, object], columns: Columns, options: DataOptions) -> Example:
     """Return the example of a record whose values `Columns` picked.
 
     Raises:
-        UnusableRecord: A value is missing or of the wrong kind.
+        UnusableRecord: A value is missing or of the wrong kind, or no answer is to be learned.
     """
-    answers = (role for role in ANSWER_ROLES if role in values)
-    values = {**values, **{role: _read_answer(values, role, json_answers) for role in answers}}
+    if "text" in values:
+        return read_text(values["text"], f"column {columns.name('text')}")
+    turns = read_conversation(values, columns, options)
+    if not any(turn.learned for turn in turns):
+        if any(turn.role == "assistant" for turn in turns) and not options.began_before_0_5:
+            raise LeftOut("all answers of the record are marked as not to be learned")
+        raise UnusableRecord("the conversation has no assistant message")
+    return turns
+
+
+def read_conversation(
+    values: Mapping[str, object], columns: Columns, options: DataOptions
+) -> tuple[Turn, ...]:
+    """The turns of a record that is not a plain text. It need not have a column for the answer."""
+    if refusal := next((one for one in values.values() if isinstance(one, WrongFormat)), None):
+        raise refusal
+    old = options.began_before_0_5
+    answers = {r: _read_answer(values, r, options) for r in ANSWER_ROLES if r in values}
+    values = {**values, **answers}
 
     def text(role: str, *, required: bool = True) -> str:
         return read_text(values.get(role), f"column {columns.name(role)}", required=required)
 
     def turns(role: str, speaker: str | None = None) -> list[Turn]:
-        if speaker and not isinstance(values[role], list):
+        if role not in values:
+            return []
+        if speaker and not _is_list(values[role]):
             return [Turn(speaker, text(role), speaker == "assistant")]
-        return read_turns(values[role], f"column {columns.name(role)}")
+        return read_turns(values[role], f"column {columns.name(role)}", old=old)
 
-    if "text" in values:
-        return text("text")
-    for role in ("tools", "history"):
-        if values.get(role) not in (None, "", "[]", []):
-            raise UnusableRecord(f"column {role} is not supported")
+    for role in ("tools", "history") if old else ():
+        if not is_empty(values.get(role)):
+            raise UnusableRecord(f"column {role} needs a training that began with 0.5.0 or later")
     if "prompt" in values:
         asked = [replace(turn, learned=False) for turn in turns("prompt", "user")]
         conversation = asked + turns("completion", "assistant")
     elif "instruction" in values:
-        parts = filter(None, [text("instruction"), text("input", required=False)])
-        conversation = [Turn("user", "\n\n".join(parts)), Turn("assistant", text("output"), True)]
+        further = text("input", required=False)
+        parts = filter(None, [text("instruction", required=old or not further), further])
+        conversation = [*_read_history(values.get("history")), Turn("user", "\n\n".join(parts))]
+        if "output" in values:
+            conversation.append(Turn("assistant", text("output"), learned=True))
     else:
         conversation = turns("messages" if "messages" in values else "conversations")
-    if not any(turn.learned for turn in conversation):
-        raise UnusableRecord("the conversation has no assistant message")
-    return add_system_prompt(tuple(conversation), text("system", required=False))
+    whole = add_system_prompt(tuple(conversation), text("system", required=False))
+    tools = read_tools(values.get("tools"), "column tools")
+    return tuple(replace(turn, tools=tools) for turn in whole) if tools else whole
 
 
-def add_system_prompt(example: Example, prompt: str | None) -> Example:
+def add_system_prompt(turns: tuple[Turn, ...], prompt: str | None) -> tuple[Turn, ...]:
     """Put `prompt` before a conversation that has no system message of its own."""
-    if isinstance(example, str) or not prompt or example[0].role == "system":
-        return example
-    return (Turn("system", prompt), *example)
+    if not prompt or not turns or turns[0].role == "system":
+        return turns
+    return (Turn("system", prompt, tools=turns[0].tools), *turns)
 
 
-def _read_answer(values: Mapping[str, object], role: str, json_answers: bool) -> object:
+def _read_history(value: object) -> list[Turn]:
+    """Alpaca's earlier questions and answers. The answers are learned too."""
+    if is_empty(value):
+        return []
+    what, turns = "column history", []
+    pairs = value if isinstance(value, list) else parse_json(read_text(value, what))
+    for pair in pairs if isinstance(pairs, list) else [pairs]:
+        if not isinstance(pair, list) or len(pair) != 2:
+            raise UnusableRecord(f"{what} is not a list of pairs of a question and an answer")
+        question, answer = (read_text(one, f"a text in {what}") for one in pair)
+        turns += [Turn("user", question), Turn("assistant", answer, learned=True)]
+    return turns
+
+
+def _is_list(value: object) -> bool:
+    return isinstance(value.value if isinstance(value, JsonValue) else value, list)
+
+
+def _read_answer(values: Mapping[str, object], role: str, options: DataOptions) -> object:
     """An answer's value, with JSON text in place of an object or of a list that has no messages."""
     answer = values[role]
-    value = answer.value if isinstance(answer, JsonAnswer) else answer
+    value = answer.value if isinstance(answer, JsonValue) else answer
     if not isinstance(value, dict | list):
         return value
-    is_chat = isinstance(values.get("prompt"), list)
+    is_chat = _is_list(values.get("prompt"))
     if isinstance(value, list) and (any(map(_is_message, value)) or (is_chat and not value)):
-        return value
+        return answer
     if _is_message(value):
         return UnusableRecord("is a single message; put it into a list, or keep only its text")
-    if not isinstance(answer, JsonAnswer):  # Parquet gives a record the keys of all the others.
+    if not isinstance(answer, JsonValue):  # Parquet gives a record the keys of all the others.
         return UnusableRecord("is not text; store the answer as a string of JSON")
-    if not json_answers:
+    if options.began_before_0_4:
         return UnusableRecord(
             "is not text, and the training began before 0.4.0; store the answer as a string of "
             "JSON, or start a new training"
@@ -119,33 +126,3 @@ def _is_message(value: object) -> bool:
     speaker = value.get("role") or value.get("from")
     is_known = isinstance(speaker, str) and speaker.strip().lower() in SPEAKERS
     return is_known or {"role", "content"} <= value.keys()
-
-
-def read_turns(value: object, what: str) -> list[Turn]:
-    if not isinstance(value, list):  # A table has the messages as JSON in a cell.
-        value = parse_json(read_text(value, what))
-    if isinstance(value, UnusableRecord):
-        raise UnusableRecord(f"{what} {value}")
-    if not isinstance(value, list) or not all(isinstance(message, dict) for message in value):
-        raise UnusableRecord(f"{what} is not a list of messages")
-    if not value:
-        raise UnusableRecord(f"{what} is empty")
-    turns = (_read_turn(message, f"a message in {what}") for message in value)
-    return [turn for turn in turns if turn.content]
-
-
-def _read_turn(message: Mapping[str, object], what: str) -> Turn:
-    speaker = read_text(message.get("role") or message.get("from"), f"the role of {what}")
-    role = SPEAKERS.get(speaker.strip().lower())
-    if role is None:
-        raise UnusableRecord(f"the role of {what} is not system, user or assistant")
-    if any(message.get(key) for key in UNSUPPORTED):
-        raise UnusableRecord(f"{what} has tool calls or reasoning, which are not supported")
-    content = message.get("content") or message.get("value")
-    if isinstance(content, list):
-        if not all(isinstance(part, dict) and part.get("type") == "text" for part in content):
-            raise UnusableRecord(f"{what} has parts that are not text")
-        content = "".join(read_text(p.get("text") or p.get("value"), what) for p in content)
-    weight = message.get("weight") or message.get("loss weight")
-    learned = role == "assistant" and weight not in ("0", "0.0")
-    return Turn(role, read_text(content, what, required=role != "system"), learned)

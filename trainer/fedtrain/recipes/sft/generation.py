@@ -31,10 +31,15 @@ class Generator:
     """Continues prompts until a stop token, `max_new_tokens`, or the end of the model's context.
 
     The caller puts the model on its device and in evaluation mode, and chooses autocast.
+
+    Args:
+        first_token: A token with which a decoder begins each answer, and which it may not repeat.
+            Untuned, BART would write nothing else.
     """
 
-    def __init__(self, model: Any, max_new_tokens: int) -> None:
+    def __init__(self, model: Any, max_new_tokens: int, *, first_token: int | None = None) -> None:
         self._model, self._limit = model, max_new_tokens
+        self._given = [] if first_token is None else [first_token]
         self._stops = set(list_stops(model))
         # With a budget, crafted weights could otherwise reveal a record through the task's time.
         task = read_task()
@@ -88,7 +93,7 @@ class Generator:
         return float(count_free_bytes(self._model.device) / 2 / (values * torch.float32.itemsize))
 
     def _find_room(self, width: int) -> int:
-        used = 0 if self._has_encoder else width
+        used = len(self._given) if self._has_encoder else width
         return limit_length(self._model, used + self._limit) - used
 
     def _is_any_rank_busy(self, rows: Sequence[int]) -> bool:
@@ -106,7 +111,9 @@ class Generator:
         options = {"logits_to_keep": 1} if "logits_to_keep" in self._arguments else {}
         while True:
             output = self._model(**inputs, **options, use_cache=True)
-            chosen, kept = output.logits[: len(rows), -1].argmax(dim=-1), []
+            logits = output.logits[: len(rows), -1]
+            logits[:, self._given] = -math.inf
+            chosen, kept = logits.argmax(dim=-1), []
             for at, (row, token) in enumerate(zip(rows, chosen.tolist(), strict=True)):
                 if not (self._stops_early and token in self._stops):
                     answers[row].append(token)
@@ -128,7 +135,8 @@ class Generator:
         mask = self._to_tensor([pad([1] * len(prompt)) for prompt in prompts])
         if not self._has_encoder:
             return self._add_positions(ids, mask)
-        start = self._to_tensor([[self._model.config.decoder_start_token_id]] * len(prompts))
+        begun = [self._model.config.decoder_start_token_id, *self._given]
+        start = self._to_tensor([begun] * len(prompts))
         return {"input_ids": ids, "attention_mask": mask, "decoder_input_ids": start}
 
     def _advance(self, inputs: Inputs, output: Any, chosen: torch.Tensor, kept: Ids) -> Inputs:

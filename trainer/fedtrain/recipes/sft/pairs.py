@@ -2,8 +2,9 @@
 
 from fedtrain.recipes.data import DataOptions, Row
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer, find_unknown_token
-from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.examples import Example, Turn
+from fedtrain.recipes.data.record_types import UnusableRecord, Unwritable
+from fedtrain.recipes.sft.examples import Example
+from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.tokens import check_vocabulary
 
 _REMEDY = (
@@ -58,7 +59,7 @@ class PairTokenizer:
         if (unknown := find_unknown_token(self._tokenizer)) is None:
             return []
         if unknown in row.labels:
-            raise UnusableRecord(f"the tokenizer does not know a part of the answer; {_REMEDY}")
+            raise Unwritable(f"the tokenizer does not know a part of the answer; {_REMEDY}")
         if unknown not in row.ids:
             return []
         # The system prompt is left out, because a long one would outweigh the record's own text.
@@ -72,6 +73,8 @@ class PairTokenizer:
 
 def _split_example(example: Example, skipped_role: str | None = None) -> tuple[str, str]:
     assert not isinstance(example, str), "no column is read as plain text"
+    if any(turn.tools or not turn.is_plain for turn in example):
+        raise UnusableRecord("an encoder-decoder model has no template for tools or reasoning")
     answers = [at for at, turn in enumerate(example) if turn.learned and at]
     if len(answers) != 1:
         raise UnusableRecord(

@@ -7,6 +7,7 @@ from typing import Any
 from fedtrain.recipes.data import IGNORED, Row
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.examples import Example
+from fedtrain.recipes.sft.messages import Turn
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,12 +19,15 @@ class Question:
 
 
 def find_question(
-    example: Example, encode_prompt: Callable[[Example], list[int]]
+    example: Example,
+    encode_prompt: Callable[[Example], list[int]],
+    write_expected: Callable[[tuple[Turn, ...]], str],
 ) -> Question | None:
     """Ask for the last answer whose prompt fits, or for nothing in a plain text.
 
     Args:
         encode_prompt: Returns the prompt of a conversation that has one learned answer.
+        write_expected: Returns that answer's text.
     """
     if isinstance(example, str):
         return None
@@ -31,7 +35,7 @@ def find_question(
     for at in reversed(answers):
         own = (*(replace(turn, learned=False) for turn in example[:at]), example[at])
         try:
-            return Question(encode_prompt(own), example[at].content)
+            return Question(encode_prompt(own), write_expected(own))
         except UnusableRecord:  # The record was cut before this answer.
             continue
     return None

@@ -1,18 +1,18 @@
 """The recipe SFT, which learns the next token of answers or of plain text."""
 
 import functools
-import itertools
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import torch
-from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForSeq2SeqLM
+from transformers import AutoConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
 from fedtrain.recipes.data import IGNORED, DataOptions
-from fedtrain.recipes.sft.answers import AnswerScorer, select_tests
+from fedtrain.recipes.data.counts import NOTABLE_SHARE
+from fedtrain.recipes.sft.answers import AnswerScorer, describe_empty, select_tests
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.encoder_decoder import add_decoder_inputs, check_encoder_decoder
 from fedtrain.recipes.sft.logits import (
@@ -23,14 +23,16 @@ from fedtrain.recipes.sft.logits import (
     shift_labels,
     unmask_padding,
 )
+from fedtrain.recipes.sft.model_class import choose_class
 from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
 from fedtrain.recipes.sft.prefix import SharedPrefix, find_prefix, plan_sharing
 from fedtrain.recipes.sft.prefix_cache import PrefixCache, can_cache
+from fedtrain.recipes.sft.preview import show_record
 from fedtrain.recipes.sft.questions import Question, is_cut, read_question
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts
 from fedtrain.recipes.sft.tokens import check_tokenizer
-from fedtrain.recipes.training.batches import Batch, Record, Records, split_record
+from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import (
     NO_CODE,
     explain_failure,
@@ -57,6 +59,7 @@ class SFT(Recipe):
     _cache: PrefixCache | None = None
     _needs_mask = True
     _stops: Sequence[int] = ()
+    _warnings: Sequence[str] = ()
 
     def load_model(
         self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
@@ -67,7 +70,7 @@ class SFT(Recipe):
         self.has_separate_answers = has_encoder = bool(config.is_encoder_decoder)
         if has_encoder:
             check_encoder_decoder(config, self.args, tuning)
-        auto_class = AutoModelForSeq2SeqLM if has_encoder else AutoModelForCausalLM
+        auto_class = choose_class(config, tuning.adapter, old=self.began_before_0_5)
         model, tokenizer, missing = load_pretrained(
             auto_class, folder, tuning, _KIND, bf16=bf16, frozen=rank is not None
         )
@@ -125,7 +128,8 @@ class SFT(Recipe):
 
     @functools.cached_property
     def scorer(self) -> AnswerScorer:
-        return AnswerScorer(self.model, self.tokenizer, self.args.max_new_tokens)
+        limit = self.args.max_new_tokens
+        return AnswerScorer(self.model, self.tokenizer, limit, old=self.began_before_0_5)
 
     def select_tests(self, records: Records) -> Records:
         return select_tests(records, self.args.max_test_records, generates=self._generates)
@@ -158,7 +162,7 @@ class SFT(Recipe):
         return _sum_by_row(values, self.count_targets(batch)).tolist()
 
     def create_sums(self) -> Sums:
-        return np.zeros(3 + SUMS)
+        return np.zeros(3 + SUMS + 1)  # the last one counts the empty answers
 
     def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
         losses, learned, wrong = np.sum(predictions, axis=0)
@@ -180,7 +184,9 @@ class SFT(Recipe):
         losses, tokens, right = torch.from_numpy(sums[:3])
         if self._generates:
             totals = {"records": samples, "correct": int(right), "tokens": int(tokens)}
-            counts = build_counts(sums[3:].tolist(), loss=losses.item(), **totals)
+            counts = build_counts(sums[3:-1].tolist(), loss=losses.item(), **totals)
+            is_notable = sums[-1] > NOTABLE_SHARE * samples
+            self._warnings = [describe_empty(int(sums[-1]), samples)] if is_notable else []
             return {"counts": counts, "answers": self.scorer.take_samples()}
         loss = losses / tokens
         return {
@@ -189,18 +195,12 @@ class SFT(Recipe):
             "accuracy": right.item() / samples,
         }
 
+    def take_warnings(self) -> list[str]:
+        warnings, self._warnings = list(self._warnings), ()
+        return warnings
+
     def preview(self, record: Record) -> Iterator[str]:
-        yield "The first record as the model sees it, which learns [[this part]]:"
-        if self.has_separate_answers:
-            yield self.tokenizer.decode(record["input_ids"])
-            yield f"[[{self.tokenizer.decode(record['labels'])}]]"
-            return
-        for row in split_record(record):
-            tokens, text = zip(row["input_ids"], row["labels"], strict=True), ""
-            for is_learned, run in itertools.groupby(tokens, key=lambda pair: pair[1] != IGNORED):
-                part = self.tokenizer.decode([label if is_learned else n for n, label in run])
-                text += f"[[{part}]]" if is_learned else part
-            yield text
+        return show_record(self.tokenizer, record, is_separate=self.has_separate_answers)
 
 
 def _sum_by_row(values: torch.Tensor, counts: torch.Tensor) -> torch.Tensor:

@@ -3,24 +3,35 @@
 Only prompts go through the template. Many templates write a finished conversation in another way
 than the prompt that leads to it, and some edit its answers, so the text around an answer is taken
 once from made-up conversations. No record can therefore put its own text there, or cause a refusal.
+
+The exception is an answer with tool calls or reasoning, whose form only the template knows.
 """
 
 import contextlib
 import functools
+import json
 import random
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.examples import Turn
+from fedtrain.recipes.sft.messages import Call, Turn, write_message
 
 _SYSTEM = Turn("system", "MadeUpRule")
 _QUESTION = Turn("user", "MadeUpQuestion")
 _ANSWER = Turn("assistant", "MadeUpAnswer")
 _FOLLOW_UP = Turn("user", "MadeUpFollowUp")
+# Mistral's templates insist on an id of nine letters or digits.
+_CALL = Turn("assistant", "", calls=(Call("made_up_call", '{"key": "MadeUpValue"}', "MadeUpId1"),))
+_RESULT = Turn("tool", "MadeUpResult", call_id="MadeUpId1", name="made_up_call")
+_PARAMETERS = {"type": "object", "properties": {"key": {"type": "string", "description": "A key"}}}
+_TOOL = {"name": "made_up_tool", "description": "A tool", "parameters": _PARAMETERS}
+_OFFER = replace(_QUESTION, tools=json.dumps([{"type": "function", "function": _TOOL}]))
+_REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
+"""Templates disagree on the name, so a message gets all of them."""
 _THOUGHT = r"<([\w:]*(?:think|thought)\w*)>"
 _OPEN_THOUGHT = re.compile(_THOUGHT + r"(\s*)\Z")
 _LEADING_THOUGHT = re.compile(r"\s*" + _THOUGHT)
@@ -79,25 +90,99 @@ class ChatTemplate:
     def __init__(self, tokenizer: Tokenizer, *, private: bool = False) -> None:
         self._tokenizer, self._private = tokenizer, private
         self.source: str = tokenizer.get_chat_template() if tokenizer.chat_template else ""
+        self._write_arguments: Callable[[str], object] = json.loads
 
     def render_prompt(self, turns: Sequence[Turn]) -> str:
         """Return the text after which the model answers `turns` in use. Raises UnusableRecord."""
-        import jinja2  # `fedtrain init` imports this module even without the extra [recipes]
-
         if turns and turns[0].role == "system" and self._system_problem:
             raise UnusableRecord(f"the model's chat template {self._system_problem}")
         if any(turn.role == "system" for turn in turns[1:]) and self._drops_later_system:
             raise UnusableRecord("the model's chat template leaves out a later system message")
+        return self._render_record(turns, prompt=True)
+
+    def render_answer(self, turns: Sequence[Turn], prompt: str) -> str:
+        """Return what follows `prompt` for the last turn, which has tool calls or reasoning.
+
+        The text has the template's ending. Raises UnusableRecord if a part of the turn is missing.
+        """
+        *before, answer = turns
+        whole = self._render_record(turns, prompt=False)
+        if whole.startswith(prompt):
+            text = whole.removeprefix(prompt)
+        else:  # The template begins a finished answer in another way than the prompt does.
+            plain = [*before, replace(_ANSWER, tools=answer.tools)]
+            header = self._render_record(plain, prompt=False).rpartition(_ANSWER.content)[0]
+            if not header or not whole.startswith(header):
+                raise _refuse_template("writes tool calls or reasoning where no prompt leads")
+            text = self.frame.begin_answer(whole.removeprefix(header))
+        if answer.reasoning.strip() not in text:
+            raise _refuse_template("leaves out reasoning")
+        if any(call.name not in text for call in answer.calls):
+            raise _refuse_template("leaves out tool calls")
+        if answer.content.strip() not in text:
+            raise _refuse_template("leaves out the text beside tool calls or reasoning")
+        return text
+
+    @functools.cached_property
+    def token_after_call(self) -> str:
+        """The added token with which a tool's result begins, if any. In GLM it ends a call."""
+        try:
+            call = self._probe([_QUESTION, _CALL], prompt=False)
+            later = self._probe([_QUESTION, _CALL, _RESULT])
+        except _Unfit:
+            return ""
+        return self._find_leading_token(later.removeprefix(call)) if later.startswith(call) else ""
+
+    def _render_record(self, turns: Sequence[Turn], *, prompt: bool) -> str:
+        import jinja2  # `fedtrain init` imports this module even without the extra [recipes]
+
+        has_calls = any(turn.calls or turn.role == "tool" for turn in turns)
+        has_tools = any(turn.tools for turn in turns)
+        if has_calls and self._call_problem:
+            raise _refuse_template(self._call_problem)
+        if has_tools and self._drops_tools:
+            raise _refuse_template("leaves out the list of tools")
         if self._private:
             random.seed(0)  # Jinja's `random` and `lipsum` use the global generator.
+        # A template takes a tool's schema apart without checking it.
+        odd_tools = (TypeError, AttributeError, ValueError) if has_calls or has_tools else ()
         try:
-            return self._render(turns, prompt=True)
-        except jinja2.TemplateError:
+            return self._render(turns, prompt=prompt)
+        except (jinja2.TemplateError, *odd_tools):
             # The template's own message may quote the conversation.
-            raise UnusableRecord(
-                "the model's chat template rejects the conversation; it may need turns that "
-                "alternate, beginning with the user's"
-            ) from None
+            need = "turns that alternate, beginning with the user's"
+            if odd_tools:
+                need = "one call in a turn, other ids of calls, or descriptions of all tools"
+            problem = f"the model's chat template rejects the conversation; it may need {need}"
+            raise UnusableRecord(problem) from None
+
+    @functools.cached_property
+    def _call_problem(self) -> str | None:
+        """Also finds out whether the template takes a call's arguments as an object or as text."""
+        problem = "leaves out tool calls"
+        writers: list[Callable[[str], object]] = [json.loads, str]
+        for write in writers:
+            self._write_arguments = write
+            try:
+                text = self._probe([_QUESTION, _CALL, _RESULT])
+            except _Unfit as cause:
+                problem = f"does not allow tool calls: it {cause}"
+                continue
+            if "MadeUpValue" not in text:
+                break
+            return None if _RESULT.content in text else "leaves out the results of tools"
+        return problem
+
+    @functools.cached_property
+    def _drops_tools(self) -> bool:
+        try:
+            return str(_TOOL["name"]) not in self._probe([_OFFER])
+        except _Unfit:  # Then it rejects such records, too.
+            return False
+
+    def check(self) -> None:
+        """Raise the error of `frame`, before a record gets the blame for a broken template."""
+        _ = self.frame
 
     def make_up_prompt(self, system_prompt: str | None, question: str) -> str:
         """Render a prompt that comes from no record. Raises UnusableRecord."""
@@ -184,11 +269,19 @@ class ChatTemplate:
         if not self.source:
             ends = (self._tokenizer.eos_token if t.role == "assistant" else "\n" for t in turns)
             return "".join(t.content.removesuffix(e) + e for t, e in zip(turns, ends, strict=True))
-        messages = [{"role": turn.role, "content": turn.content} for turn in turns]
+        messages = [write_message(turn, self._write_arguments) for turn in turns]
+        for message, turn in zip(messages, turns, strict=True):
+            if turn.reasoning:
+                message |= dict.fromkeys(_REASONING_KEYS, turn.reasoning)
+        offered = {"tools": json.loads(turns[-1].tools)} if turns and turns[-1].tools else {}
         text: str = self._tokenizer.apply_chat_template(
-            messages, tokenize=False, add_generation_prompt=prompt
+            messages, tokenize=False, add_generation_prompt=prompt, **offered
         )
         return text
+
+
+def _refuse_template(problem: str) -> UnusableRecord:
+    return UnusableRecord(f"the model's chat template {problem}; use a model with another template")
 
 
 class _Unfit(Exception):

@@ -2,16 +2,19 @@
 
 import functools
 import itertools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Row
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
-from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.examples import Example, Turn
+from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord
+from fedtrain.recipes.sft.examples import Example
+from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.template import ChatTemplate
 
 Tokens = tuple[list[int], list[int]]  # the ids of a sequence, and their labels
+
+_LONGEST_WORD = 1000
 
 
 def check_tokenizer(tokenizer: Tokenizer) -> None:
@@ -27,12 +30,26 @@ def check_vocabulary(rows: Sequence[Row], size: int | None) -> None:
         raise UnusableRecord("the record has a token that the model does not know")
 
 
+def _split_text(text: str) -> Iterator[str]:
+    """Parts that fit the tokenizer's memory. Each begins with a space if possible, as words do."""
+    start = 0
+    while len(text) - start > MAX_RECORD_CHARACTERS:
+        end = start + MAX_RECORD_CHARACTERS
+        space = text.rfind(" ", end - _LONGEST_WORD, end)
+        end = end if space < 0 else space
+        yield text[start:end]
+        start = end
+    yield text[start:]
+
+
 class ChatTokenizer:
     """Turns examples into sequences of at most `options.max_length` tokens.
 
     An answer continues the sequence of the one before it if its prompt begins with that sequence.
     Otherwise the template has rewritten an earlier turn, and the answer starts a new sequence. The
     template renders one prompt for each answer, but the tokenizer sees each sequence only once.
+
+    A long text becomes several sequences, in which each of its tokens is learned once.
 
     Args:
         stops: The tokens that may end an answer; by default, the tokenizer's EOS token. The first
@@ -65,6 +82,8 @@ class ChatTokenizer:
         if isinstance(example, str):
             whole = self._encode_text(example)
             sequences, was_cut = [(whole, whole)], False
+            if not self._options.began_before_0_5:
+                sequences = self._cut_windows(whole)
         else:
             sequences, was_cut = self._encode_conversation(example)
         if not sequences and was_cut:
@@ -79,13 +98,25 @@ class ChatTokenizer:
 
     def _encode_text(self, text: str) -> list[int]:
         """A text that was formatted for the model may have its BOS and its stop token already."""
-        if text.rstrip().endswith(tuple(self._stops.values())):
-            return self._add_bos(self._tokenize(text.rstrip()))
-        return [*self._add_bos(self._tokenize(text)), next(iter(self._stops))]
+        has_stop = text.rstrip().endswith(tuple(self._stops.values()))
+        parts = map(self._tokenize, _split_text(text.rstrip() if has_stop else text))
+        ids = self._add_bos(list(itertools.chain.from_iterable(parts)))
+        return ids if has_stop else [*ids, next(iter(self._stops))]
+
+    def _cut_windows(self, ids: list[int]) -> list[Tokens]:
+        """A later window begins with BOS, and with the token from which its first one follows."""
+        limit = self._options.max_length
+        bos = self._bos if len(self._bos) + 1 < limit else []
+        windows, room = [(ids[:limit], ids[:limit])], limit - len(bos) - 1
+        for start in range(limit, len(ids), room):
+            given, learned = [*bos, ids[start - 1]], ids[start : start + room]
+            windows.append((given + learned, [IGNORED] * len(given) + learned))
+        return windows
 
     def _encode_conversation(self, turns: Sequence[Turn]) -> tuple[list[Tokens], bool]:
         """Also returns whether answers are missing because they start after `max_length`."""
-        (ending, stop), limit = self._ending, self._options.max_length
+        self.template.check()
+        limit = self._options.max_length
         sequences: list[Tokens] = []
         written: str | None = None  # the last sequence without its stop token, if it can go on
         for index, turn in enumerate(turns):
@@ -108,13 +139,28 @@ class ChatTokenizer:
             else:
                 ids, labels = asked, []
                 sequences.append((ids, labels))
-            content = turn.content.removesuffix(self._stops[stop])
-            text = self.template.frame.begin_answer(content) + ending
+            text, stop = self.write_answer(turns[: index + 1], prompt)
             answer, is_seamless = self._tokenize_answer(text)
             labels += [IGNORED] * (len(ids) - len(labels)) + [*answer, stop]
             ids += [*answer, stop]
             written = prompt + text if is_seamless else None
         return sequences, False
+
+    def write_answer(self, turns: Sequence[Turn], prompt: str) -> tuple[str, int]:
+        """The text that the model learns for the last turn after `prompt`, and its stop token."""
+        (ending, stop), frame = self._ending, self.template.frame
+        if turns[-1].is_plain:
+            content = turns[-1].content.removesuffix(self._stops[stop])
+            return frame.begin_answer(content) + ending, stop
+        text = self.template.render_answer(turns, prompt)
+        if frame.ending and text.endswith(frame.ending):
+            return text.removesuffix(frame.ending) + ending, stop
+        # Many models end a call with a token of its own.
+        for number, token in self._stops.items():
+            if text.rstrip().endswith(token):
+                return text.rstrip().removesuffix(token), number
+        following = self.template.token_after_call if turns[-1].calls else ""
+        return text, next((n for n, token in self._stops.items() if token == following), stop)
 
     @functools.cached_property
     def _ending(self) -> tuple[str, int]:

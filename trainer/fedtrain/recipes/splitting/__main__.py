@@ -4,27 +4,18 @@ FOLDER has the request, and gets the participants' folders and the result.
 """
 
 import dataclasses
-import json
 import sys
 from pathlib import Path
 
 from fedtrain.common import installation
 from fedtrain.contract import splitting
-from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
 from fedtrain.recipes.data.decoding import describe_recognized, recognize_encoding
 from fedtrain.recipes.splitting import discovery
+from fedtrain.recipes.splitting.answer import answer_request, reword
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.folders import Splitter
 from fedtrain.recipes.token_classification import conll
-
-_FLAGS = {
-    " (at a site, --encoding)": "",
-    "recipe.data.encoding": "--encoding",
-    "in recipe.data.columns.": "with --",
-    "set recipe.multiLabel": "add --multi-label",
-}
-"""The readers' remedies are for a manifest, and these are the same for the command."""
 
 
 def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResult:
@@ -40,6 +31,7 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
     options = DataOptions(
         files=(),
         columns=request.columns,
+        context=tuple(request.context),
         one_record_per_patient=True,  # so that the sentences of a CoNLL file name their document
         for_owner=True,
         encoding=request.encoding,
@@ -49,6 +41,7 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
             notes.append(describe_recognized(Path(name), found))
     reader = discovery.find_labels(discovery.choose_reader(request, options), request)
     result = Splitter(request, reader, folder / splitting.DATA_FOLDER).split(notes)
+    result = dataclasses.replace(result, notes=list(map(reword, result.notes)))
     if not request.is_rehearsal:
         return result
     from fedtrain.identity import stand_in  # only this needs the package cryptography
@@ -58,26 +51,8 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
     return dataclasses.replace(result, roster=roster.fingerprint)
 
 
-def _reword(message: str) -> str:
-    for remedy, flag in _FLAGS.items():
-        message = message.replace(remedy, flag)
-    return message
-
-
 def main(folder: Path) -> int:
-    request = splitting.SplitRequest(**json.loads((folder / splitting.REQUEST_FILE).read_bytes()))
-    answer: dict[str, object]
-    try:
-        result = split(request, folder)
-        answer = dataclasses.asdict(result) | {"notes": list(map(_reword, result.notes))}
-    except (SplitError, FedtrainError) as error:
-        answer = {"error": _reword(str(error))}
-    except OSError as error:
-        answer = {"error": f"{error.filename or request.file}: {error.strerror}"}
-    except KeyboardInterrupt:
-        return 130
-    (folder / splitting.RESULT_FILE).write_text(json.dumps(answer), encoding="utf-8")
-    return 0
+    return answer_request(folder, lambda request: split(splitting.SplitRequest(**request), folder))
 
 
 if __name__ == "__main__":

@@ -10,12 +10,15 @@ from fedtrain.contract import normalize_label
 from fedtrain.contract.splitting import SplitRequest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
 from fedtrain.recipes.splitting.readers import (
     ClassificationReader,
+    ColumnMissingError,
     Content,
     GenerationReader,
+    PlainTextReader,
     Reader,
     TaggingReader,
 )
@@ -30,7 +33,8 @@ FEW_LABELS = 20
 UNNAMED_KIND = "entity"
 """The label of entities whose tags are only B and I."""
 _FLAGS = (
-    "name your columns with --text and --label, --prompt and --completion, or --text and --spans"
+    "name your columns with --text and --label, --prompt and --completion, or --text and --spans, "
+    "or add --plain-text to learn the texts themselves"
 )
 
 
@@ -41,6 +45,8 @@ class SplitError(Exception):
 def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
     """The reader that the flags ask for, or else the first that fits the file."""
     roles, path = set(options.columns) - {"patient"}, Path(request.file)
+    if request.is_plain_text:
+        return PlainTextReader(options)
     if roles & {"prompt", "completion"}:
         return GenerationReader(options)
     if roles & {"spans", "tokens", "tags"} or path.suffix.lower() in conll.EXTENSIONS:
@@ -48,8 +54,10 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
     # Annotation tools write spans into a column called label.
     as_spans = {"spans" if role == "label" else role: n for role, n in options.columns.items()}
     tagging = TaggingReader(replace(options, columns=as_spans))
-    if _has_entities(tagging, path):
+    if not options.context and _has_entities(tagging, path):
         return tagging
+    if roles == {"text"}:
+        _check_label_column(ClassificationReader(options), path)
     if roles:
         return ClassificationReader(options)
     missing = []
@@ -66,8 +74,26 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
             if error.reason != "ColumnMissing":
                 raise
             missing.append(str(error))
+    if _has_only_text(plain := PlainTextReader(options), path):
+        return plain
     cause = missing[0] if missing else f"{path.name} begins with no usable record"
     raise SplitError(f"{cause}; {_FLAGS}")
+
+
+def _check_label_column(reader: Reader, path: Path) -> None:
+    try:
+        list(itertools.islice(reader.list_records(path, []), SAMPLE))
+    except ColumnMissingError as error:
+        raise SplitError(f"{error}; {_FLAGS}") from None
+
+
+def _has_only_text(reader: Reader, path: Path) -> bool:
+    """Whether a file has the column `text`, and no other one that could have labels."""
+    try:
+        records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
+    except ColumnMissingError:
+        return False
+    return {normalize_name(name) for record in records for name in record.names} == {"text"}
 
 
 def _has_entities(reader: Reader, path: Path) -> bool:
@@ -94,7 +120,7 @@ def find_labels(reader: Reader, request: SplitRequest) -> Reader:
         raise SplitError("--multi-label is only for a column of labels; add --label")
     if isinstance(reader, GenerationReader):
         if request.labels:
-            raise SplitError("--labels is not for prompts and answers; remove it")
+            raise SplitError("--labels is not for a language model; remove it")
         return reader
     multi_label = request.multi_label
     while True:

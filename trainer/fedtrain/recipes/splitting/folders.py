@@ -6,7 +6,7 @@ import json
 import shutil
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TextIO
 
@@ -22,13 +22,17 @@ from fedtrain.contract.splitting import (
 )
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import people
+from fedtrain.recipes.data.column_report import ColumnReport
+from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.files import TEXT
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.splitting.dealing import TEST_EVERY, Dealer, name_participant
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.language import LanguageCount
-from fedtrain.recipes.splitting.readers import Content, Reader, TaggingReader
+from fedtrain.recipes.splitting.readers import Content, PlainTextReader, Reader, TaggingReader
 
 MAX_NOTES = 10
 
@@ -60,6 +64,10 @@ class Splitter:
         # The written files keep the names of the columns, which `fedtrain predict` then looks for.
         roles, named = (*reader.roles, "patient"), reader.options.columns
         self._columns = {role: named[role] for role in roles if role in named}
+        context = zip(reader.columns.context_roles, reader.options.context, strict=True)
+        self._names = self._columns | dict(context)
+        self._report = ColumnReport(reader.columns, reader.advise, for_owner=True)
+        self._remarks, self._record_bytes = Counts(request.file, 1), 0
 
     def split(self, notes: list[str]) -> SplitResult:
         """Write all folders, and add to `notes` what the owner should know. Raises SplitError."""
@@ -81,6 +89,9 @@ class Splitter:
         return SplitResult(
             recipe=self._reader.recipe,
             columns=self._columns,
+            context=list(self._reader.options.context),
+            is_plain_text=isinstance(self._reader, PlainTextReader),
+            record_bytes=self._record_bytes,
             labels={label: counts[label] for label in self._reader.labels},
             multi_label=self._reader.multi_label,
             is_english=self._language.is_english,
@@ -117,7 +128,10 @@ class Splitter:
     def _deal_file(self, path: Path, notes: list[str], *, is_test: bool) -> None:
         own: list[str] = []
         records = self._reader.list_records(path, own)
+        split_by = normalize_name(self._request.split_by or "")
         for record, branch in self._pair_with_branches(records, path, notes, is_test=is_test):
+            others = [name for name in record.names if normalize_name(name) != split_by]
+            self._report.add(replace(record, names=others))
             try:
                 if isinstance(content := self._reader.try_read(record), UnusableRecord):
                     raise content
@@ -167,7 +181,7 @@ class Splitter:
             self._repeated += 1
         if person is not None and branch not in (None, home):
             self._shared.add(group)
-        values = {self._columns.get(role, role): value for role, value in content.values.items()}
+        values = {self._names.get(role, role): value for role, value in content.values.items()}
         if person is not None:
             values[self._columns.get("patient", "patient")] = person
         folder, is_test = self._folders[home if branch is None else branch], is_test or side
@@ -180,6 +194,9 @@ class Splitter:
             folder.labels.update(content.labels)
         self._language.add(content.text)
         self._answer_sizes[len(content.answer.encode())] += bool(content.answer)
+        self._record_bytes = max(self._record_bytes, content.size)
+        if len(self._remarks.remarks) < MAX_NOTES:
+            self._remarks.remark(record.location, content.remarks)
         self._unlabeled += self._reader.multi_label and not content.labels
 
     def _read_person(self, record: Record) -> str | None:
@@ -215,6 +232,8 @@ class Splitter:
         return self._branches[key]
 
     def _describe_records(self) -> Iterator[str]:
+        yield from self._report.describe()
+        yield from self._remarks.list_causes(self._remarks.remarks)
         if self._has_unnamed_people:
             yield (
                 "The column patient is read as the id of a person, whose records stay together. "
@@ -247,6 +266,8 @@ class Splitter:
     def _explain_too_few(self, count: int) -> str:
         if not any(folder.share.train for folder in self._folders):
             return f"{self._request.file} has no usable record"
+        if isinstance(self._reader, PlainTextReader) and Path(self._request.file).suffix in TEXT:
+            return f"{self._request.file} is a single text; save a table with a text in each row"
         needed = "shared noise needs 3" if self._request.is_rehearsal else "a training needs 2"
         remedy = "check --split-by" if self._request.split_by else "add records"
         return (

@@ -1,6 +1,7 @@
 """Reads a file with a recipe's own readers, and gives each record a plain form in JSON."""
 
 import itertools
+import json
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -10,12 +11,16 @@ from typing import Any
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.column_report import advise_context
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.decoding import recognize_encoding
 from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
-from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.sft.examples import Turn, build_example, leave_out_rejected
+from fedtrain.recipes.data.values import join_context
+from fedtrain.recipes.sft.encoder import ExampleEncoder, advise_columns, warn_of_ignored_keys
+from fedtrain.recipes.sft.examples import build_example
+from fedtrain.recipes.sft.formats import flatten_record
+from fedtrain.recipes.sft.messages import Turn, write_message
 from fedtrain.recipes.text_classification.encoder import LabeledTextReader
 from fedtrain.recipes.token_classification.encoder import TagReader
 from fedtrain.recipes.token_classification.tags import Kinds
@@ -29,6 +34,9 @@ class Content:
     values: dict[str, Any]
     labels: Sequence[str] = ()
     answer: str = ""
+    size: int = 0
+    """The length in UTF-8 of all that a language model reads of it."""
+    remarks: Sequence[str] = ()
 
 
 class ColumnMissingError(DataError):
@@ -67,8 +75,9 @@ class Reader(ABC):
     """Reads the records of one recipe, whose labels are those in `labels`."""
 
     recipe: str
-    roles: tuple[str, str]
-    """The keys of `Content.values`."""
+    roles: tuple[str, ...]
+    """The keys of `Content.values` whose columns may have other names."""
+    has_long_texts = False
 
     def __init__(
         self, options: DataOptions, labels: Sequence[str] = (), *, multi_label: bool = False
@@ -85,6 +94,10 @@ class Reader(ABC):
     def read(self, values: Mapping[str, object]) -> Content:
         """Raises UnusableRecord, which is UnknownLabel if a label is missing from `labels`."""
 
+    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
+        """See `Encoder.advise`."""
+        return iter(())
+
     def _open(self, path: Path, columns: Columns, notes: list[str]) -> Iterator[Record] | None:
         return None
 
@@ -97,7 +110,11 @@ class Reader(ABC):
 
     def _make_columns(self) -> Columns:
         return _NamingColumns(
-            self.options.columns, self._shapes, self._flatten, self.options.context
+            self.options.columns,
+            self._shapes,
+            self._flatten,
+            self.options.context,
+            has_long_texts=self.has_long_texts,
         )
 
     def list_records(self, path: Path, notes: list[str]) -> Iterator[Record]:
@@ -115,12 +132,21 @@ class Reader(ABC):
             yield record
 
     def try_read(self, record: Record) -> Content | UnusableRecord:
-        if isinstance(record.values, UnusableRecord):
-            return record.values
+        """Raises DataError where a training would fail."""
+        values = record.values
+        if isinstance(values, UnusableRecord):
+            return values
         try:
-            return self.read(record.values)
+            content = self.read(join_context(values, self.columns))
+        except DamagedRecord as problem:
+            raise DataError(problem.reason, f"{record.location}: {problem}") from None
         except UnusableRecord as problem:
             return problem
+        if not self.columns.context_roles:
+            return content
+        # The context keeps its own columns, because new records will have it there.
+        parts = {role: values.get(role) for role in (self.roles[0], *self.columns.context_roles)}
+        return replace(content, values=content.values | parts)
 
 
 class ClassificationReader(Reader):
@@ -129,6 +155,9 @@ class ClassificationReader(Reader):
     def _prepare(self) -> tuple[Any, Any]:
         self._own = LabeledTextReader(self.options, self.labels, {}, multi_label=self.multi_label)
         return self._own.shapes, self._own.flatten
+
+    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
+        return advise_context(unused)
 
     def read(self, values: Mapping[str, object]) -> Content:
         text, positions = self._own.read_values(values, self.columns)
@@ -159,27 +188,63 @@ class TaggingReader(Reader):
 
 
 class GenerationReader(Reader):
-    recipe, roles = "SFT", ("prompt", "completion")
+    recipe = "SFT"
+    roles: tuple[str, ...] = ("prompt", "completion")
 
     def _prepare(self) -> tuple[Any, Any]:
         shapes = [shape for shape in ExampleEncoder.shapes if "text" not in shape[0]]
-        return shapes, partial(leave_out_rejected, self.options)
+        return shapes, partial(flatten_record, self.options)
+
+    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
+        return advise_columns(self.options, used, unused)
 
     def read(self, values: Mapping[str, object]) -> Content:
-        turns = build_example(values, self.columns)
+        turns = build_example(values, self.columns, self.options)
         assert not isinstance(turns, str), "no shape has plain text"
         asked = list(itertools.takewhile(lambda turn: not turn.learned, turns))
-        if not asked:
+        plain: dict[str, Any]
+        if values.keys() & {"messages", "conversations"}:
+            plain = {"messages": list(map(_write_turn, turns))}
+        elif asked:
+            answers = _write_turns(turns[len(asked) :], "assistant")
+            plain = {"prompt": _write_turns(asked, "user"), "completion": answers}
+        else:
             raise UnusableRecord("the conversation begins with an answer")
-        answers = turns[len(asked) :]
-        plain = {
-            "prompt": _write_turns(asked, "user"),
-            "completion": _write_turns(answers, "assistant"),
-        }
-        return Content("\n".join(turn.content for turn in asked), plain, answer=turns[-1].content)
+        if turns[0].tools:
+            plain["tools"] = json.loads(turns[0].tools)
+        said = [_join_parts(turn) for turn in turns]
+        return Content(
+            "\n".join(turn.content for turn in asked or turns),
+            plain,
+            answer=said[-1],
+            size=len("".join([turns[0].tools, *said]).encode()),
+            remarks=warn_of_ignored_keys(turns),
+        )
+
+
+class PlainTextReader(GenerationReader):
+    roles, has_long_texts = ("text",), True
+
+    def _prepare(self) -> tuple[Any, Any]:
+        return [(("text",), ())], partial(flatten_record, self.options)
+
+    def read(self, values: Mapping[str, object]) -> Content:
+        text = build_example(values, self.columns, self.options)
+        assert isinstance(text, str), "the only shape has plain text"
+        return Content(text, {"text": text}, size=len(text.encode()))
+
+
+def _join_parts(turn: Turn) -> str:
+    calls = [json.dumps(write_message(turn)["tool_calls"])] if turn.calls else []
+    return "".join([turn.reasoning, turn.content, *calls])
 
 
 def _write_turns(turns: Sequence[Turn], usual_role: str) -> object:
-    if [turn.role for turn in turns] == [usual_role]:
+    if [turn.role for turn in turns] == [usual_role] and turns[0].is_plain:
         return turns[0].content
-    return [{"role": t.role, "content": t.content, "weight": int(t.learned)} for t in turns]
+    return list(map(_write_turn, turns))
+
+
+def _write_turn(turn: Turn) -> dict[str, Any]:
+    is_marked = turn.role == "assistant" and not turn.learned
+    return write_message(turn) | ({"weight": 0} if is_marked else {})

@@ -35,7 +35,7 @@ class LabeledTextReader:
         multi_label: bool,
     ) -> None:
         self._options, self._is_multi, self._end = options, multi_label, len(classes)
-        self._labels = Labels(classes, label_map, folds_width=not options.keeps_old_reading)
+        self._labels = Labels(classes, label_map, folds_width=not options.began_before_0_4)
         self._exports = ChoiceExports(options, self._is_label)
 
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
@@ -46,7 +46,7 @@ class LabeledTextReader:
 
         Raises UnusableRecord, such as LeftOut, or UnknownLabel with the name of a new label.
         """
-        labels = self._read_labels(values, columns, self._options.keeps_old_reading)
+        labels = self._read_labels(values, columns, self._options.began_before_0_4)
         return read_text(values["text"], f"column {columns.name('text')}"), labels
 
     def _is_label(self, word: str) -> bool:
@@ -114,7 +114,7 @@ class LabeledTextEncoder(LabeledTextReader, Encoder):
         ids, was_cut = self.tokenize(text)
         row = Row(ids, [*labels, self._end] if self._is_multi else labels)
         content, remarks = [text, str(labels)], tuple[str, ...]()
-        if self._options.keeps_old_reading:
+        if self._options.began_before_0_4:
             now = try_record(self._read_labels, values, columns, False)
             remarks = warn_of_old_reading(labels, now, "give it other labels")
         return Encoded(

@@ -18,6 +18,7 @@ from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch, Record
 from fedtrain.recipes.training.recipe import Recipe, Sums
 from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.training.stored_model import read_global_config
 
 
 class TextClassification(Recipe):
@@ -54,7 +55,7 @@ class TextClassification(Recipe):
     def check_stored_head(self) -> None:
         """Raise ContractError (BadRecipe) if the export would not predict as the recipe does,
         because a training that starts from a stored model keeps that model's config."""
-        if config := heads.read_global_config():
+        if config := read_global_config():
             was_multi = config.get("problem_type") == "multi_label_classification"
             if was_multi != self.args.multi_label:
                 raise ContractError(

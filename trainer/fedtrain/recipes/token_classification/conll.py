@@ -92,11 +92,11 @@ def _find_format(
         notes,
         private=private,
         stated=options.encoding,
-        keeps_old_reading=options.keeps_old_reading,
+        began_before_0_4=options.began_before_0_4,
     )
     if next(_read_lines(path, encoding, location, private=private), "").startswith(WEBANNO):
         cause = "WebAnno TSV has IDs where CoNLL has words; export the layer as CoNLL 2002"
-        if not options.keeps_old_reading:
+        if not options.began_before_0_4:
             raise unreadable_error(location, cause)
         notes.append(f"warning: {location} is misread as it was before 0.4.0: {cause}")
     layout = find_layout(_read_lines(path, encoding, location, private=private), columns, is_tag)
@@ -135,7 +135,7 @@ class _Reader:
         options: DataOptions,
     ) -> None:
         self._header, self._location, self._is_tag = header, location, is_tag
-        self._private, self._keeps_old_reading = options.private, options.keeps_old_reading
+        self._private, self._began_before_0_4 = options.private, options.began_before_0_4
         self._person_name = normalize_name(options.columns.get("patient", "patient"))
         self._needs_person = "patient" in options.columns
         self._sentence = _Draft()
@@ -155,7 +155,7 @@ class _Reader:
             is_title = header is not None and number <= header.line
             cells = split_line(line, header.separator if header else None)
             if line.startswith(" ") and len(cells) == 1 and self._is_tag(cells[0]):
-                cells = cells if self._keeps_old_reading else ["", *cells]  # The token is a space.
+                cells = cells if self._began_before_0_4 else ["", *cells]  # The token is a space.
             if len(line) > MAX_RECORD_CHARACTERS:
                 if header:  # It must not make the sentence of the person above it unusable.
                     yield from self._follow_columns(header, cells)

@@ -66,7 +66,7 @@ class TagReader:
 
     def read_values(self, values: Mapping[str, object], columns: Columns) -> TaggedText:
         """Raises UnusableRecord, such as LeftOut, or UnknownLabel with the name of a new kind."""
-        return self._read(values, columns, self._options.keeps_old_reading)
+        return self._read(values, columns, self._options.began_before_0_4)
 
     def _read(self, values: Mapping[str, object], columns: Columns, old: bool) -> TaggedText:
         first, others = ("tokens", TAG_COLUMNS) if "tokens" in values else ("text", SPAN_COLUMNS)
@@ -121,7 +121,7 @@ class TagEncoder(TagReader, Encoder):
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
         tagged = self.read_values(values, columns)
         encoded = self._tokenize(tagged)
-        if not self._options.keeps_old_reading:
+        if not self._options.began_before_0_4:
             return encoded
         now = try_record(self._read, values, columns, False)
         difference = "find other entities in it"

@@ -12,13 +12,14 @@ from transformers import AutoModelForTokenClassification
 
 from fedtrain.contract import LabelCounts
 from fedtrain.recipes.data import IGNORED, DataOptions
+from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.token_classification.encoder import TagEncoder, unpack_extra
 from fedtrain.recipes.token_classification.entities import Entity
 from fedtrain.recipes.token_classification.scoring import Guess, find_entities
 from fedtrain.recipes.token_classification.tags import Kinds, name_classes
 from fedtrain.recipes.token_classification.windows import WordClass, choose_call
 from fedtrain.recipes.training import heads
-from fedtrain.recipes.training.batches import Batch, Record, split_record
+from fedtrain.recipes.training.batches import Batch, Record
 from fedtrain.recipes.training.recipe import Recipe, Sums
 from fedtrain.recipes.training.settings import Tuning
 
@@ -61,7 +62,7 @@ class TokenClassification(Recipe):
 
     def create_encoder(self, options: DataOptions) -> TagEncoder:
         kinds = Kinds(
-            self._labels, self.args.label_map or {}, folds_width=not options.keeps_old_reading
+            self._labels, self.args.label_map or {}, folds_width=not options.began_before_0_4
         )
         return TagEncoder(self.tokenizer, options, kinds, self._classes)
 

@@ -11,6 +11,7 @@ import torch
 from torch.nn import functional
 
 from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.data.cache import split_record
 
 Record = Mapping[str, Any]
 Batch = dict[str, torch.Tensor]
@@ -32,15 +33,16 @@ class Records(Protocol):
 class RoundBatches:
     """One rank's share of each step of a round.
 
-    The round draws `count` records from shuffled passes over `records`. Which records make a step
-    depends only on the seed, so any number of ranks takes the same steps. A resumed round leaves
-    out the first `done` steps.
+    The seed gives each epoch its order, and the round draws `count` records from these orders,
+    after the first `start`. Nothing else decides which records make a step, so any number of ranks
+    takes the same steps. A resumed round leaves out the first `done` steps.
     """
 
     records: Records
     count: int
     batch_size: int
     seed: int
+    start: int = 0
     rank: int = 0
     world: int = 1
     done: int = 0
@@ -49,24 +51,19 @@ class RoundBatches:
         return math.ceil(self.count / self.batch_size)
 
     def __iter__(self) -> Iterator[Batch]:
-        order = itertools.islice(self._shuffle(), self.done * self.batch_size, self.count)
+        taken = min(self.count, self.done * self.batch_size)
+        order = itertools.islice(self._shuffle(self.start + taken), self.count - taken)
         while step := list(itertools.islice(order, self.batch_size)):
             # Dealing the records out by length gives the ranks about the same work.
             records = sorted((self.records[index] for index in step), key=count_tokens)
             yield pad_records(records[self.rank :: self.world])
 
-    def _shuffle(self) -> Iterator[int]:
+    def _shuffle(self, skipped: int) -> Iterator[int]:
         generator = torch.Generator().manual_seed(self.seed)
         while True:
-            yield from map(int, torch.randperm(len(self.records), generator=generator).numpy())
-
-
-def split_record(record: Record) -> list[Record]:
-    """The rows of a record, which are sequences that the model reads independently."""
-    if "lengths" not in record:
-        return [record]
-    spans = itertools.pairwise([0, *itertools.accumulate(record["lengths"])])
-    return [{name: record[name][a:b] for name in ("input_ids", "labels")} for a, b in spans]
+            epoch = torch.randperm(len(self.records), generator=generator).numpy()
+            yield from map(int, epoch[skipped:])
+            skipped = max(0, skipped - len(epoch))
 
 
 def pad_records(records: Iterable[Record]) -> Batch:

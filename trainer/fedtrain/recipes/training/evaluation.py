@@ -9,12 +9,12 @@ from typing import Any
 import torch
 
 from fedtrain.common.silence import discard_output
+from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.training.batches import (
     Record,
     Records,
     count_tokens,
     pad_records,
-    split_record,
 )
 from fedtrain.recipes.training.private_data import FailedPasses
 from fedtrain.recipes.training.recipe import Sums

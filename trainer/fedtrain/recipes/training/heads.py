@@ -1,6 +1,5 @@
 """Loads a pretrained model with a head that has one output for each class of the manifest."""
 
-import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -8,11 +7,7 @@ from typing import Any
 import torch
 from transformers import AutoConfig
 
-from fedtrain.contract import MOUNT, ROOT_ENV, normalize_label
-from fedtrain.files.adapter_config import BASE_CONFIG_FILE
-from fedtrain.files.model_config import parse_object
-from fedtrain.files.tensorfile import read_text
-from fedtrain.participant.global_model import model_errors
+from fedtrain.contract import normalize_label
 from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.loading import (
     NO_CODE,
@@ -88,17 +83,6 @@ def load_config(folder: Path) -> Any:
     if config.is_encoder_decoder:
         raise unsupported_error(f"is a {config.model_type} encoder-decoder", KIND)
     return config
-
-
-def read_global_config() -> dict[str, Any]:
-    """The config that the global model is exported with, or {} if there is none yet."""
-    task = read_task()
-    if task is None or task.model is None:
-        return {}
-    folder = Path(os.environ.get(ROOT_ENV, MOUNT), task.model.path)
-    files = (folder / name for name in (BASE_CONFIG_FILE, "config.json"))
-    with model_errors(task.model):
-        return next((parse_object(read_text(file)) for file in files if file.exists()), {})
 
 
 def list_classes(model: Any) -> list[str]:

@@ -60,6 +60,7 @@ def load_pretrained(
         )
         tokenizer = AutoTokenizer.from_pretrained(folder, **NO_CODE)
     _keep_4bit_layout(model)
+    compat.repair_llama4(model)
     mismatched = (name for name, *_ in report["mismatched_keys"])
     return model, tokenizer, {*report["missing_keys"], *mismatched}
 

@@ -2,27 +2,25 @@
 
 import contextlib
 import itertools
-import os
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Any
 
 from torch import nn
 from transformers.pytorch_utils import Conv1D
 
 from fedtrain.common.short_process import hide_packages
-from fedtrain.contract import MOUNT, ROOT_ENV, ParticipantTask
+from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError
 from fedtrain.files.adapter_config import MERGEABLE_QUANTIZATIONS
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.model_config import parse_object
-from fedtrain.files.tensorfile import read_text
-from fedtrain.participant.global_model import model_errors
 from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.training.stored_model import read_global_file
 from fedtrain.supervisor.task_reader import read_task
 
 _TARGET_KEYS = ("target_modules", "target_parameters", "rank_pattern", "alpha_pattern")
 _TEXT_MODELS = ("language_model", "text_model")
+_INSIDE_MAMBA = {"out_proj", "x_proj", "dt_proj"}
 
 
 def add_lora(
@@ -49,13 +47,18 @@ def add_lora(
             return get_peft_model(model, stored)
     task = read_task()
     names = [] if tuning.target_modules == ("all-linear",) else list(tuning.target_modules)
-    is_plain = not layers and not _find_experts(model) and _find_text_model(model) is model
-    targets = None if is_plain or layers else _read_initial_targets(task)
-    if targets is None:
+    unfit = _find_unfit(model)
+    is_plain = not (layers or unfit or _find_experts(model)) and _find_text_model(model) is model
+    initial = None if is_plain else _read_initial_targets()
+    if initial is not None and not layers:
+        targets = initial
+    elif is_plain:
         _check_names(model, names)
-        targets = (
-            {"target_modules": names or "all-linear"} if is_plain else _choose(model, names, layers)
-        )
+        targets = {"target_modules": names or "all-linear"}
+    else:
+        _check_names(model, names)
+        adapted_before = set(initial["target_modules"]) if initial else set()
+        targets = _choose(model, names, layers, unfit - adapted_before)
     if task is None or task.model is None:  # A training that has begun may continue.
         _check_new_training(model, targets, task)
     alpha: Any = tuning.lora_alpha or 2 * rank
@@ -97,15 +100,9 @@ def _skip_bitsandbytes() -> Iterator[None]:
         forget_answers()
 
 
-def _read_initial_targets(task: ParticipantTask | None) -> dict[str, Any] | None:
+def _read_initial_targets() -> dict[str, Any] | None:
     """The targets of the training's adapter, which an earlier version may have chosen otherwise."""
-    if task is None or task.model is None:
-        return None
-    file = Path(os.environ.get(ROOT_ENV, MOUNT), task.model.path, CONFIG_FILE)
-    if not file.exists():
-        return None
-    with model_errors(task.model):
-        config = parse_object(read_text(file))
+    config = parse_object(read_global_file(CONFIG_FILE) or "")
     if not isinstance(config.get("target_modules"), list):
         return None
     return {key: config[key] for key in _TARGET_KEYS if config.get(key) is not None}
@@ -125,6 +122,24 @@ def _find_experts(model: nn.Module) -> dict[str, list[str]]:
         if "Experts" in type(layer).__name__
     }
     return {name: weights for name, weights in found.items() if weights}
+
+
+def _find_unfit(model: nn.Module) -> set[str]:
+    """The linear layers that get no adapter by default.
+
+    A router may return more than its product, and Mamba's kernels read the weights of its inner
+    layers without calling them, which would bypass an adapter.
+    """
+    unfit = set()
+    for name, layer in model.named_modules():
+        children = dict(layer.named_children())
+        if "Router" in type(layer).__name__ or "Gating" in type(layer).__name__:
+            unfit |= {inner for inner, _ in layer.named_modules(prefix=name)}
+        if "experts" in children:
+            unfit |= {f"{name}.{child}" for child in children.keys() & {"gate", "router"}}
+        if hasattr(layer, "A_log") and hasattr(layer, "D"):
+            unfit |= {f"{name}.{child}" for child in children.keys() & _INSIDE_MAMBA}
+    return {name for name in unfit if isinstance(model.get_submodule(name), nn.Linear)}
 
 
 def _list_layers(model: Any) -> dict[str, nn.Module]:
@@ -149,7 +164,7 @@ def _check_names(model: Any, names: Sequence[str]) -> None:
             raise ContractError("BadParameter", message)
 
 
-def _choose(model: Any, names: Sequence[str], top: int | None) -> dict[str, Any]:
+def _choose(model: Any, names: Sequence[str], top: int | None, unfit: set[str]) -> dict[str, Any]:
     """The full names of the targets, because PEFT would widen or reinterpret shorter ones."""
     layers, experts = _list_layers(model), _find_experts(model)
     if names:
@@ -157,7 +172,7 @@ def _choose(model: Any, names: Sequence[str], top: int | None) -> dict[str, Any]
     else:
         head = model.get_output_embeddings()
         linear = (name for name, layer in layers.items() if isinstance(layer, nn.Linear | Conv1D))
-        chosen = [name for name in linear if layers[name] is not head]
+        chosen = [name for name in linear if layers[name] is not head and name not in unfit]
     if top:
         allowed = _find_top_modules(model, top)
         chosen = [name for name in chosen if layers[name] in allowed]

@@ -7,12 +7,12 @@ import torch
 from torch.nn import functional
 
 from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.training.batches import (
     Batch,
     Records,
     pad_records,
     split_batch,
-    split_record,
     widen_batch,
 )
 from fedtrain.recipes.training.memory import MemoryProbe, Shape, list_shapes

@@ -2,13 +2,14 @@
 
 import contextlib
 import functools
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
 from torch.nn.parallel import DistributedDataParallel
 
-from fedtrain.participant.round import Round
+from fedtrain.participant.round import Round, derive_seed
+from fedtrain.recipes.training import order
 from fedtrain.recipes.training.batches import Batch, Records, RoundBatches
 from fedtrain.recipes.training.optimizer import create_optimizer, set_learning_rate
 from fedtrain.recipes.training.runner import ModelRunner
@@ -53,11 +54,14 @@ class OrdinaryLoop:
         """Train and submit a round, or the rest of an interrupted one; collective."""
         runner = self._runner
         progress, clock = self._resume(rnd, records, tuning)
+        reshuffles = self._recipe.began_before_0_5
+        own = order.choose_slice(rnd, tuning, len(records), runner.ranks, reshuffles=reshuffles)
         batches = RoundBatches(
             records=records,
-            count=tuning.count_records(len(records)),
+            count=own.count,
             batch_size=tuning.batch_size,
-            seed=rnd.seed,
+            seed=derive_seed(rnd, own.first),
+            start=own.start,
             rank=runner.ranks.rank,
             world=runner.ranks.world,
             done=progress.steps,
@@ -87,6 +91,8 @@ class OrdinaryLoop:
                 mean = sum(recent) / len(recent)
                 runner.log(f"{part}, step {progress.steps}{share}: loss {mean:.4f}")
                 recent.clear()
+        if tuning.seconds is not None and runner.ranks.rank == 0:
+            order.save_slice(rnd, replace(own, count=progress.steps * tuning.batch_size))
         samples = progress.tokens if rnd.unit == "Tokens" else len(records)
         metrics = {"loss": progress.losses / progress.steps}
         rnd.submit(samples=samples, steps=progress.steps, metrics=metrics)

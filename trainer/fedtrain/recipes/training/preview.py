@@ -5,6 +5,7 @@ from pathlib import Path
 
 from fedtrain.common import atomic
 from fedtrain.common.silence import discard_output
+from fedtrain.contract import indent_preview
 from fedtrain.recipes.data.record_types import UnusableRecord, try_record
 from fedtrain.recipes.training.batches import Records
 from fedtrain.recipes.training.recipe import Recipe
@@ -30,8 +31,5 @@ def _describe_records(recipe: Recipe, records: Records) -> Iterator[str]:
     count = len(records)
     for at in sorted({0, count // 2, count - 1}) if count else ():
         title, *parts = recipe.preview(records[at])
-        text = "\n".join(parts)
-        if len(text) > _PREVIEW_LENGTH:
-            text = f"{text[: _PREVIEW_LENGTH // 2]} ... {text[-_PREVIEW_LENGTH // 2 :]}"
         yield f"Record {at + 1} of {count}:" if at else title
-        yield from (f"  {line}" for line in text.splitlines())
+        yield from indent_preview(parts, _PREVIEW_LENGTH)

@@ -15,6 +15,7 @@ from fedtrain.recipes.training.activations import configure_checkpointing
 from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.training.stored_model import read_reading
 from fedtrain.supervisor.task_reader import read_task
 
 Sums = NDArray[np.float64]
@@ -53,6 +54,7 @@ class Recipe(ABC):
         bf16: bool,
     ) -> None:
         self.args, self.tuning = args, tuning
+        self.began_before_0_5 = read_reading() < 3
         self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
         configure_checkpointing(
             self.model,
@@ -105,6 +107,10 @@ class Recipe(ABC):
     @abstractmethod
     def preview(self, record: Record) -> Iterable[str]:
         """A title, and lines that show the data's owner what the model learns of a record."""
+
+    def take_warnings(self) -> list[str]:
+        """What the owner of the data should know about the evaluation that was summarized last."""
+        return []
 
     def inspect_model(self) -> None:  # noqa: B027
         """Probe the model once it is on its device; collective if it is sharded."""

@@ -100,7 +100,7 @@ class ModelRunner:
         batches = self.micro_batches
         if batches.needs_fitting:
             limit = self.recipe.limit_length(tuning.max_length)
-            step = min(tuning.batch_size, tuning.count_records(len(records)))
+            step = min(tuning.batch_size, tuning.count_most_records(len(records)))
             # The two moments and DDP's buckets come later, and are each as large as the weights.
             copies = (0 if has_moments else 2) + self.is_replicated
             batches.fit_training(

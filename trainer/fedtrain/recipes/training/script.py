@@ -19,24 +19,20 @@ from transformers.utils import logging
 import fedtrain
 from fedtrain import compat
 from fedtrain.contract import (
-    MOUNT,
     RECIPES,
-    ROOT_ENV,
-    SCHEMA_FILE,
     SCRATCH_ENV,
     ParticipantTask,
     Stage,
-    has_old_reading,
+    describe_shortfall,
     training_folder,
 )
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, FedtrainError
-from fedtrain.files.tensorfile import read_text
 from fedtrain.log import log
 from fedtrain.participant import devices, seeds
-from fedtrain.participant.global_model import model_errors
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
+from fedtrain.recipes.data.counts import WARNING
 from fedtrain.recipes.training.batches import Records
 from fedtrain.recipes.training.evaluation import measure, measure_privately
 from fedtrain.recipes.training.loading import has_fast_bf16
@@ -45,13 +41,19 @@ from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.preview import show_records
 from fedtrain.recipes.training.privacy_unit import check_unit
 from fedtrain.recipes.training.private import PrivateLoop, check_private_tuning
-from fedtrain.recipes.training.private_data import prepare_openly, prepare_privately
+from fedtrain.recipes.training.private_data import log_locally, prepare_openly, prepare_privately
 from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from fedtrain.recipes.training.stored_model import read_reading
 from fedtrain.supervisor import outcome, trial_notes
 from fedtrain.supervisor.progress import tracker
 from fedtrain.supervisor.task_reader import read_task, runs_local_only
+
+_BEGAN_EARLIER = (
+    "this training began before 0.5.0, so it keeps that version's order of records, reading of "
+    "files, model class and decoding; start a new training to learn from every record"
+)
 
 
 def run_recipe(kind: type[Recipe], argv: Sequence[str] | None = None) -> None:
@@ -68,8 +70,7 @@ def run_recipe(kind: type[Recipe], argv: Sequence[str] | None = None) -> None:
 
 def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None:
     task = read_task()
-    # A resident pod outlives its first global model, so this cannot wait until records are read.
-    keeps_old_reading = _keeps_old_reading(task)
+    reading = read_reading()
     read_parameters = functools.partial(read_tuning, kind.name, lora=args.lora)
     tuning = read_parameters({} if task is None else task.parameters)
     torch.manual_seed(0 if task is None else task.seed)  # for the untrained adapter or head
@@ -97,6 +98,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     loop = private or OrdinaryLoop(runner)
     # A local-only task must hold out and skip the same records as the private training does.
     reads_privately = private is not None or runs_local_only()
+    warn = functools.cache(functools.partial(_warn_owner, task))  # each warning only once
 
     def build_options(*, training: bool) -> DataOptions:
         return DataOptions(
@@ -111,7 +113,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             private=reads_privately,
             for_owner=reads_privately or trial_notes.is_trial(),
             encoding=args.encoding,
-            keeps_old_reading=keeps_old_reading,
+            reading=reading,
         )
 
     # The records are read on first use, because the task that makes the initial model has none.
@@ -154,6 +156,13 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         current = read_parameters(rnd.parameters)
         if task is not None and runs_local_only():
             current = replace(current, rounds=task.round)  # Alone may have fewer than the training
+        if recipe.began_before_0_5:
+            warn(_BEGAN_EARLIER)
+        elif not reads_privately and not rnd.final and current.seconds is None:
+            available = len(split.records)
+            drawn = current.find_position(current.rounds, available)
+            if shortfall := describe_shortfall(drawn, available):
+                warn(f"{shortfall}; to learn from all, raise spec.rounds, recipe.steps or epochs")
         loop.train_round(rnd, prepare_records(split), current)
 
     def evaluate(_: Any) -> dict[str, Any]:
@@ -169,9 +178,13 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             raise ContractError("NoEvaluate", message)
         records = recipe.select_tests(prepare_records(tests))
         if private:
-            return measure_privately(runner, records, private.failures)
-        runner.fit_evaluation(tuning)
-        return measure(runner, records)
+            metrics = measure_privately(runner, records, private.failures)
+        else:
+            runner.fit_evaluation(tuning)
+            metrics = measure(runner, records)
+        for line in recipe.take_warnings():
+            warn(line)
+        return metrics
 
     # Outside a federation, `rounds` evaluates whenever it can.
     evaluates = task is not None or args.test_files or args.hold_out
@@ -185,12 +198,13 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         train_round(rnd)
 
 
-def _keeps_old_reading(task: ParticipantTask | None) -> bool:
-    if task is None or task.model is None:
-        return False
-    folder = Path(os.environ.get(ROOT_ENV, MOUNT), task.model.path)
-    with model_errors(task.model):
-        return has_old_reading(read_text(folder / SCHEMA_FILE))
+def _warn_owner(task: ParticipantTask | None, line: str) -> None:
+    """Put a warning beside the report on the data, and without a budget into the log as well."""
+    is_open = task is None or (task.budget is None and not trial_notes.is_trial())
+    if is_open and get_rank() == 0:
+        log(f"{WARNING}{line}")
+    if task is not None:
+        log_locally(task, f"round {task.round}: ", f"{WARNING}{line}")
 
 
 def _open_cache(task: ParticipantTask | None, temporary: Path) -> Path:

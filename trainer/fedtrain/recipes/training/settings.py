@@ -7,7 +7,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import DOCUMENT_ROLE, EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES, name_field
+from fedtrain.contract import (
+    DOCUMENT_ROLE,
+    EVALUATE_ONLY,
+    RECIPE_OPTIONS,
+    RECIPES,
+    count_drawn,
+    name_field,
+)
 from fedtrain.errors import ContractError
 
 SCHEDULES = ("Constant", "Linear", "Cosine")
@@ -110,13 +117,18 @@ class Tuning:
     adapter: Path | None = None
     """An exported adapter, whose layers the model gets instead of those that the settings name."""
 
-    def count_records(self, available: int) -> int:
-        """How many records a round trains on at most, counting repeated ones."""
-        if self.seconds is not None:
-            return _MAX_STEPS * self.batch_size
-        if self.steps is not None:
-            return self.steps * self.batch_size
-        return max(1, round(self.epochs * available))
+    def find_position(self, rounds: int, available: int) -> int:
+        """How many records `rounds` rounds train on at most, counting repeated ones."""
+        steps = self.steps if self.seconds is None else _MAX_STEPS
+        return count_drawn(
+            rounds, available, steps=steps, epochs=self.epochs, batch_size=self.batch_size
+        )
+
+    def count_most_records(self, available: int) -> int:
+        """How many records the longest round trains on, which rounding can make a later one."""
+        if self.steps is None and self.seconds is None:
+            return math.ceil(self.epochs * available)
+        return self.find_position(1, available)
 
     def scale_learning_rate(self, step: int, total: int) -> float:
         """The factor of the learning rate after `step` of `total` steps, as in Transformers."""

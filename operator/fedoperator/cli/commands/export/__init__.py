@@ -227,8 +227,8 @@ def export(model: Located, options: argparse.Namespace) -> int:
     code = sdk.run(program, str(model.folder), str(options.out), "--dtype", options.dtype, *named)
     if code == 0:
         try:
-            model_card.write_card(model.folder, options.out, model.origin, options.base)
             recipe_file.write_settings(model.folder, options.out, model.settings)
+            model_card.write_card(model.folder, options.out, model.origin, options.base)
         except OSError as error:
             raise UsageError(f"cannot write the model card: {error}") from error
     return code

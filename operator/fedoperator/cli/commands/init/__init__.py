@@ -20,7 +20,10 @@ out whether federating is worth it:
 The columns choose the recipe: --text and --label classify, --prompt and --completion generate
 text, and --text and --spans find entities. A CoNLL file needs no flag, and neither do columns with
 the usual names. Each participant gets data/NAME/, with about a fifth of its records for testing.
-Nothing is overwritten."""
+Nothing is overwritten.
+
+For a language model, it fetches the tokenizer and the config, and shows a record as the model will
+see it. By default, a large file gets a brief trial on a part of its records; --epochs uses all."""
 
 EPILOG = f"""\
 A person's records stay on one side of the test split, and without --split-by at one participant.
@@ -53,6 +56,19 @@ def add_parser(commands: parsing.Commands) -> None:
     add("file", metavar="FILE", type=Path, help="a table, JSON, or CoNLL")
     for role, text in COLUMNS.items():
         add(f"--{role}", metavar="COLUMN", help=text)
+    add(
+        "--context",
+        metavar="COLUMN",
+        action="append",
+        default=[],
+        help="column whose text follows that of --prompt or --text; may be repeated",
+    )
+    add(
+        "--plain-text",
+        action="store_true",
+        help="teach a language model the whole of each text in --text, or in the column text",
+    )
+    add("--system-prompt", metavar="TEXT", help="instruction that comes before each prompt")
     splitting = parser.add_mutually_exclusive_group()
     splitting.add_argument(
         "--split-by", metavar="COLUMN", help="make a participant of each value in this column"
@@ -102,12 +118,24 @@ def add_parser(commands: parsing.Commands) -> None:
         "the data's language)",
     )
     add("--rounds", metavar="N", type=parsing.parse_count, help="default: chosen for the data")
-    add(
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument(
+        "--epochs",
+        metavar="N",
+        type=parsing.parse_count,
+        help="learn each record N times, in all rounds together",
+    )
+    length.add_argument(
         "--steps",
         metavar="N",
         type=parsing.parse_count,
         help="steps of each participant in a round; a short run tries the commands, but may learn "
         "nothing (default: chosen for the data)",
+    )
+    add(
+        "--no-alone",
+        action="store_true",
+        help="leave out the baseline Alone, which takes as long as the training itself",
     )
     add("--encoding", type=_parse_encoding, help="such as gb18030 (default: recognized)")
     add("--name", type=parsing.parse_name, help="the training's name (default: that of FILE)")

@@ -15,11 +15,11 @@ import yaml
 from fedoperator.api import API_VERSION
 from fedoperator.api.base import NAME_LIMIT
 from fedoperator.api.training import KIND
-from fedoperator.cli.commands.init.tuning import choose_tuning
+from fedoperator.cli.commands.init.tuning import choose_lora_rate, choose_tuning
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
 from fedtrain.contract import splitting
-from fedtrain.contract.splitting import SplitResult
+from fedtrain.contract.splitting import Preview, SplitResult
 
 ENCODERS = {
     True: "sentence-transformers/all-MiniLM-L6-v2",
@@ -27,6 +27,10 @@ ENCODERS = {
 }
 GENERATORS = {True: "HuggingFaceTB/SmolLM2-135M-Instruct", False: "Qwen/Qwen2.5-0.5B-Instruct"}
 """The base models, by whether the data is English."""
+_WIDTHS = {GENERATORS[True]: 576, GENERATORS[False]: 896}
+"""Their hidden sizes, for when their configs cannot be fetched."""
+_BYTES_PER_TOKEN = 3
+"""A token has about three bytes or more in most languages."""
 MOST_RESIDENT = 8
 """More participants take turns, because each resident one keeps about a gigabyte of memory."""
 
@@ -35,12 +39,12 @@ _COMMENTS = {
     "spec.pods": "keep workers running between rounds",
     "spec.recipe.labels": "all members of a training see this list",
     "spec.recipe.freezeBase": "train only a head",
+    "spec.recipe.maxLength": "the most tokens in a record or window",
     "spec.recipe.maxNewTokens": "the longest answer that is generated",
     "spec.recipe.data.files": f"in {splitting.DATA_FOLDER}/NAME",
     "spec.adapters": "LoRA; leave out to train all weights",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
     "spec.privacy.keyHolders": "both must help to open a round's sum",
-    "spec.evaluation": "compare with the base model, and with training alone",
     "spec.exchange": "only a cluster needs this",
 }
 _BLOCKS = {"metadata", "spec", "spec.model", "spec.recipe", "spec.recipe.data", "spec.privacy"}
@@ -61,29 +65,72 @@ class Choices:
     is_model_given: bool
     epsilon: float | None
     one_record_each: bool
+    has_alone: bool
     tuning: dict[str, Any]
 
 
-def choose(options: argparse.Namespace, result: SplitResult) -> Choices:
-    records = [share.train for share in result.shares]
+def choose_model(options: argparse.Namespace, result: SplitResult) -> str:
+    given: str | None = options.model
+    return given or (GENERATORS if result.recipe == "SFT" else ENCODERS)[result.is_english]
+
+
+def choose_answer_tokens(result: SplitResult) -> int | None:
+    return None if result.is_plain_text else min(8 + result.answer_bytes // _BYTES_PER_TOKEN, 256)
+
+
+def count_records(result: SplitResult, preview: Preview | None) -> list[int]:
+    """Each participant's training records, of which each window of a plain text is one."""
+    each = preview.records / preview.sampled if preview and result.is_plain_text else 1
+    return [round(share.train * each) for share in result.shares]
+
+
+def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | None) -> Choices:
+    records = count_records(result, preview)
     tuning = choose_tuning(result.recipe, records, len(result.labels), options.epsilon)
     if options.rounds:
         tuning = _merge(tuning, {"rounds": options.rounds, "evaluation": {"every": options.rounds}})
-    if options.steps:
-        kept = {key: value for key, value in tuning.get("recipe", {}).items() if key != "epochs"}
-        tuning = tuning | {"recipe": kept | {"steps": options.steps}}
+    if options.steps or options.epochs:
+        length = {"steps": options.steps}
+        if options.epochs:
+            length = {"epochs": options.epochs / tuning["rounds"]}
+        kept = {k: v for k, v in tuning.get("recipe", {}).items() if k not in ("epochs", "steps")}
+        tuning = tuning | {"recipe": length | kept}
+    if result.recipe == "SFT":
+        tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
     stem = "-".join(re.findall("[a-z][a-z0-9]*", options.file.stem.lower()))
-    default = (GENERATORS if result.recipe == "SFT" else ENCODERS)[result.is_english]
     is_folder = options.model is not None and os.path.isdir(options.model)
     return Choices(
         name=options.name or stem[:NAME_LIMIT].rstrip("-") or "training",
-        model=options.model or default,
+        model=choose_model(options, result),
         model_folder=Path(options.model).resolve() if is_folder else None,
         is_model_given=bool(options.model),
         epsilon=options.epsilon,
         one_record_each=options.one_record_each,
+        has_alone=not options.no_alone,
         tuning=tuning,
     )
+
+
+def _fit_to_model(
+    options: argparse.Namespace, result: SplitResult, preview: Preview | None
+) -> dict[str, Any]:
+    """The settings of SFT that depend on the lengths of the records, and on the model."""
+    answer_tokens = choose_answer_tokens(result)
+    if preview:
+        max_length, width = preview.max_length, preview.width
+    else:
+        given = result.record_bytes + len((options.system_prompt or "").encode())
+        needed = given // _BYTES_PER_TOKEN + (answer_tokens or 0) + 64  # and the template's own
+        max_length = splitting.choose_max_length(needed, None, is_plain_text=result.is_plain_text)
+        width = _WIDTHS.get(choose_model(options, result))
+    recipe: dict[str, Any] = {"maxLength": max_length}
+    if options.epsilon is None:  # With shared noise, the aggregator takes the steps.
+        recipe["learningRate"] = choose_lora_rate(width)
+    if answer_tokens:
+        recipe |= {"shortenPrompts": True, "maxNewTokens": answer_tokens}
+    if options.system_prompt:
+        recipe["systemPrompt"] = options.system_prompt
+    return recipe
 
 
 def render(result: SplitResult, choices: Choices) -> str:
@@ -101,6 +148,8 @@ def render(result: SplitResult, choices: Choices) -> str:
         for share in result.shares
         if share.branch not in (None, share.name) and share.branch
     }
+    alone = ", and with training alone" if choices.has_alone else ""
+    comments["spec.evaluation"] = f"compare with the base model{alone}"
     lines = ["# Written by `fedtrain init`. To train: fedtrain run federation.yaml --out out"]
     return "\n".join([*lines, *_write_block(whole, "", comments)]) + "\n"
 
@@ -111,20 +160,18 @@ def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
         recipe["labels"] = list(result.labels)
     if result.multi_label:
         recipe["multiLabel"] = True
-    if result.recipe == "SFT":  # A token has about three bytes or more in most languages.
-        longest = min(8 + result.answer_bytes // 3, 256)
-        recipe |= {"shortenPrompts": True, "maxNewTokens": longest}
     recipe["data"] = {"files": [splitting.TRAIN_FILE], "testFiles": [splitting.TEST_FILE]}
-    if result.columns:
-        recipe["data"]["columns"] = result.columns
+    if columns := result.columns | ({"context": result.context} if result.context else {}):
+        recipe["data"]["columns"] = columns
     if choices.one_record_each:
         recipe["data"]["oneRecordPerPatient"] = True
     names = [share.name for share in result.shares]
     base = {"claimName": splitting.BASE_CLAIM} if choices.model_folder else {"hub": choices.model}
+    baselines = ["Initial", "Alone"] if choices.has_alone else ["Initial"]
     spec: dict[str, Any] = {
         "model": {"base": base},
         "recipe": recipe,
-        "evaluation": {"by": "Participants", "baselines": ["Initial", "Alone"]},
+        "evaluation": {"by": "Participants", "baselines": baselines},
         "participants": [{"name": name, "data": {"claimName": name}} for name in names],
         "exchange": {"size": "10Gi", "accessModes": ["ReadWriteOnce"]},
     }

@@ -10,6 +10,7 @@ import signal
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from fedoperator.api import recipe_labels
 from fedoperator.cli import sdk
@@ -19,7 +20,13 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedtrain.common import installation
 from fedtrain.contract import RECIPES, splitting
-from fedtrain.contract.splitting import SplitRequest, SplitResult, SplitShare
+from fedtrain.contract.splitting import (
+    Preview,
+    PreviewRequest,
+    SplitRequest,
+    SplitResult,
+    SplitShare,
+)
 
 MANIFEST = "federation.yaml"
 NEEDS_PERSON = (
@@ -40,14 +47,16 @@ def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
                 staging = Path(name)
                 _hide_from_git(staging)
                 result = _split(request, staging)
-                choices = document.choose(options, result)
+                _check_language_flags(options, result)
+                preview = _preview(options, result, staging)
+                choices = document.choose(options, result, preview)
                 _move(staging, out, _complete(staging, result, choices), undo)
             undo.pop_all()
     except OSError as error:
         raise UsageError(f"{error.filename or out}: {error.strerror}") from error
     finally:
         signal.signal(signal.SIGTERM, earlier)
-    for line in summary.describe(result, choices, out / MANIFEST):
+    for line in summary.describe(result, choices, preview, out / MANIFEST):
         print(escape.line(line))
     return 0
 
@@ -61,10 +70,17 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
     if not any(info.can_combine(columns) for info in RECIPES.values()):
         flags = " and ".join(f"--{role}" for role in columns if role != "patient")
         raise UsageError(f"{flags} do not go together; see `fedtrain init --help`")
-    if len({name.strip().casefold() for name in columns.values()}) < len(columns):
+    if options.plain_text and columns.keys() - {"text", "patient"}:
+        raise UsageError("--plain-text learns only the column of --text; remove the other columns")
+    if options.context and (not columns.keys() & {"prompt", "text"} or "spans" in columns):
+        raise UsageError("--context follows a prompt or a text to classify; add --prompt or --text")
+    names = [*columns.values(), *options.context]
+    if len({name.strip().casefold() for name in names}) < len(names):
         raise UsageError("two flags name the same column; give each its own")
-    if 0 in (options.rounds, options.steps):
-        raise UsageError("--rounds and --steps must be 1 or more")
+    if 0 in (options.rounds, options.steps, options.epochs):
+        raise UsageError("--rounds, --steps and --epochs must be 1 or more")
+    if options.epochs and is_rehearsal:
+        raise UsageError("--epsilon draws people at random, so it has no --epochs; use --rounds")
     for path in (options.file, *options.test):
         if not os.path.isfile(path):
             raise UsageError(f"{path}: there is no such file")
@@ -76,6 +92,8 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
         file=str(options.file),
         test_files=list(map(str, options.test)),
         columns=columns,
+        context=options.context,
+        is_plain_text=options.plain_text,
         split_by=options.split_by,
         participants=options.participants,
         labels=labels,
@@ -87,20 +105,54 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
     )
 
 
-def _split(request: SplitRequest, staging: Path) -> SplitResult:
+def _ask(program: str, request: Any, staging: Path, file: object) -> dict[str, Any]:
+    """Run a program of the SDK on the `file` that the user gave, and return its answer."""
     text = json.dumps(dataclasses.asdict(request))
     (staging / splitting.REQUEST_FILE).write_text(text, encoding="utf-8")
-    if code := sdk.run("fedtrain.recipes.splitting", str(staging.absolute())):
-        raise UsageError(f"{request.file} could not be read (exit code {code})")
-    answer = json.loads((staging / splitting.RESULT_FILE).read_bytes())
+    if code := sdk.run(program, str(staging.absolute())):
+        raise UsageError(f"{file} could not be read (exit code {code})")
+    answer: dict[str, Any] = json.loads((staging / splitting.RESULT_FILE).read_bytes())
     if "error" in answer:
         raise UsageError(answer["error"])
+    return answer
+
+
+def _split(request: SplitRequest, staging: Path) -> SplitResult:
+    answer = _ask("fedtrain.recipes.splitting", request, staging, request.file)
     result = SplitResult(**answer | {"shares": [SplitShare(**one) for one in answer["shares"]]})
     info = RECIPES[result.recipe]
     if "labels" in info.settings and len(result.labels) < info.fewest_labels:
         found = f"only the label {next(iter(result.labels))!r}" if result.labels else "no label"
         raise UsageError(f"{request.file} has {found}; check that you named the right column")
     return result
+
+
+def _check_language_flags(options: argparse.Namespace, result: SplitResult) -> None:
+    if options.system_prompt and (result.recipe != "SFT" or result.is_plain_text):
+        raise UsageError("--system-prompt is only for prompts and conversations; remove it")
+
+
+def _preview(options: argparse.Namespace, result: SplitResult, staging: Path) -> Preview | None:
+    """What a language model gets of the records. If that is unknown, `result` gets a note."""
+    if result.recipe != "SFT":
+        return None
+    request = PreviewRequest(
+        model=document.choose_model(options, result),
+        records=sum(share.train for share in result.shares),
+        columns=result.columns,
+        context=result.context,
+        is_plain_text=result.is_plain_text,
+        system_prompt=options.system_prompt,
+        max_new_tokens=document.choose_answer_tokens(result),
+    )
+    answer = _ask("fedtrain.recipes.splitting.preview", request, staging, options.file)
+    if "unavailable" not in answer:
+        return Preview(**answer)
+    result.notes.append(
+        f"Without the model's tokenizer ({answer['unavailable']}), there is no preview, and "
+        "maxLength is an estimate."
+    )
+    return None
 
 
 def _complete(staging: Path, result: SplitResult, choices: document.Choices) -> list[str]:

@@ -1,21 +1,27 @@
 """Says what `fedtrain init` found and chose, and which commands come next."""
 
+import math
 import shlex
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
-from fedoperator.cli.commands.init.document import Choices
+from fedoperator.cli.commands.init.document import Choices, count_records
 from fedoperator.common.formatting import align_columns, join_first, pluralize
 from fedoperator.verdicts import guarantee
+from fedtrain import contract
 from fedtrain.contract import splitting
-from fedtrain.contract.splitting import SplitResult
+from fedtrain.contract.splitting import Preview, SplitResult
 
 RARE = 10
 """A label with fewer training records is rare, as is one with 1% of the most frequent one's."""
 _MOST_SHOWN = 6
+_PREVIEW_LENGTH = 1200
 
 
-def describe(result: SplitResult, choices: Choices, manifest: Path) -> Iterator[str]:
+def describe(
+    result: SplitResult, choices: Choices, preview: Preview | None, manifest: Path
+) -> Iterator[str]:
     """The lines to print, which still contain the user's text as it is."""
     has_branches = any(share.branch not in (None, share.name) for share in result.shares)
     heads = ["participant", "training records", "test records", *["branch"] * has_branches]
@@ -34,9 +40,48 @@ def describe(result: SplitResult, choices: Choices, manifest: Path) -> Iterator[
     language = "English" if result.is_english else "not clearly English"
     why = "" if choices.is_model_given else f", because the text is {language} (--model changes it)"
     yield f"The recipe is {result.recipe}, and the model is {choices.model}{why}."
+    if preview:
+        yield from _describe_preview(result, preview)
     if result.roster:
         yield guarantee.REHEARSED
+    else:
+        yield from _describe_length(result, choices, preview)
     yield from _list_commands(result, choices, manifest)
+
+
+def _describe_preview(result: SplitResult, preview: Preview) -> Iterator[str]:
+    title, *parts = preview.shown
+    yield from ("", title, *contract.indent_preview(parts, _PREVIEW_LENGTH), "")
+    if preview.sampled < sum(share.train for share in result.shares):
+        yield f"In a sample of {preview.sampled:,} training records:"
+    yield from preview.report
+
+
+def _describe_length(
+    result: SplitResult, choices: Choices, preview: Preview | None
+) -> Iterator[str]:
+    """How much the participants train, by the recipe's own rule."""
+    rounds, recipe = choices.tuning["rounds"], choices.tuning["recipe"]
+    length = {"steps": recipe.get("steps"), "epochs": recipe.get("epochs", 1)}
+    batch_size, available = recipe["batchSize"], count_records(result, preview)
+    steps = drawn = seen = 0
+    for own in available:
+        ends = [
+            contract.count_drawn(number, own, **length, batch_size=batch_size)
+            for number in range(rounds + 1)
+        ]
+        steps += sum(math.ceil((end - start) / batch_size) for start, end in pairwise(ends))
+        drawn, seen = drawn + ends[-1], seen + min(own, ends[-1])
+    line = f"In {pluralize(rounds, 'round')}, the participants take {steps:,} steps in all"
+    if preview:
+        line += f", on about {round(drawn * preview.tokens / preview.records):,} tokens"
+    shortfall = contract.describe_shortfall(seen, sum(available))
+    if shortfall is None:
+        epochs = f"{drawn / seen:.3g} epoch{'s' * (drawn != seen)}"
+        yield f"{line}, and learn from every record ({epochs})."
+    else:
+        yield f"{line}."
+        yield f"warning: {shortfall}; to learn from all, add --epochs 1"
 
 
 def _describe_labels(result: SplitResult) -> Iterator[str]:
@@ -64,7 +109,8 @@ def _list_commands(result: SplitResult, choices: Choices, manifest: Path) -> Ite
     yield f"Wrote {manifest}{keys} and {folder / splitting.DATA_FOLDER}/. Next:"
     yield f"  fedtrain run {file} --out {out}"
     base = f" --base {_quote(choices.model_folder)}" if choices.model_folder else ""
-    yield f"  fedtrain predict {out} NEW_FILE{base}"
+    prompts = " --text COLUMN" if result.is_plain_text else ""
+    yield f"  fedtrain predict {out} NEW_FILE{prompts}{base}"
     yield "To train with others at their own sites, see `fedtrain site invite --help`."
     yield "Or upload the folders to a cluster, whose administrators can then read them:"
     yield f"  fedtrain apply {file} \\"

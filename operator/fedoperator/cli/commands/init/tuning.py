@@ -10,8 +10,12 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
+from fedtrain.contract import RECIPES
+
 _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""
+_MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
+"""The learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
 
 
 def choose_tuning(
@@ -29,6 +33,14 @@ def choose_tuning(
     if recipe == "SFT":
         spec["recipe"]["maxTestRecords"] = max(10, _GENERATED_ANSWERS // len(records))
     return spec | {"evaluation": {"every": spec["rounds"]}}
+
+
+def choose_lora_rate(width: int | None) -> float:
+    """A wider model gets a lower rate in proportion, down to the recipe's own default."""
+    usual = RECIPES["SFT"].choose_learning_rate(lora=True)
+    if width is None:
+        return usual
+    return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * _MEASURED_WIDTH / width, 4)))
 
 
 def _tune_head(records: Sequence[int]) -> dict[str, Any]:
@@ -55,10 +67,11 @@ def _tune_tagging(records: Sequence[int]) -> dict[str, Any]:
 
 
 def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
-    """One epoch of LoRA."""
+    """One epoch of LoRA, or a brief trial on a large file."""
     return {
         "rounds": 4,
-        "recipe": _choose_length(records, batch=8, most_steps=10) | {"learningRate": 0.001},
+        "recipe": _choose_length(records, batch=8, most_steps=10)
+        | {"learningRate": _MEASURED_RATE},
         "adapters": {"aggregation": "Product", "rank": 8},
     }
 

@@ -42,8 +42,8 @@ def store(
     if (copy / contract.MANIFEST_FILE).exists():
         export(copy, out)
         (out / model_card.FILE).unlink(missing_ok=True)
-        model_card.write_card(copy, out, result.origin.replace(privacy=contract.NO_PRIVACY), None)
         recipe_file.write_settings(copy, out, result.recipe)
+        model_card.write_card(copy, out, result.origin.replace(privacy=contract.NO_PRIVACY), None)
     else:
         card = _TENSORS_CARD.format(model_card.FINE_TUNED_NOTE)
         (copy / model_card.FILE).write_text(card, encoding="utf-8")

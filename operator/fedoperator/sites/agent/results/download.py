@@ -183,8 +183,8 @@ class ResultDownload:
         out = self._staging / f"{prefix}{secrets.token_hex(4)}"
         self._convert(client, self._received, out)
         result, base = self._describe(), self._find_local_base()
-        model_card.write_card(self._received, out, result.origin, None)
         recipe_file.write_settings(self._received, out, result.recipe)
+        model_card.write_card(self._received, out, result.origin, None)
         with (out / model_card.FILE).open("a", encoding="utf-8") as card:
             card.write(figures.render_section(self.entry, result.figures, result.criterion))
             if base is not None and self._is_adapter:

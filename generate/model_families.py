@@ -1,0 +1,157 @@
+"""The families of language models that SFT is tested with, and their page in the manual.
+
+`tests/recipes/test_model_families.py` builds a tiny model of each row, and follows it from loading
+to merging. To add a family, add a row and run that test.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+SIZES: Mapping[str, Any] = {
+    "vocab_size": 32,
+    "hidden_size": 16,
+    "intermediate_size": 16,
+    "num_hidden_layers": 2,
+    "num_attention_heads": 2,
+    "num_key_value_heads": 2,
+    "head_dim": 8,
+}
+"""The settings of every tiny language model."""
+
+
+@dataclass(frozen=True, slots=True)
+class Family:
+    """A row of the table.
+
+    Args:
+        architecture: The class that the family's checkpoints declare.
+        sizes: What the tiny language model needs besides `SIZES`.
+        vision: The config of its vision tower, if it has one.
+        is_quick: Whether `.ci/run` tests it, and not only the release tests.
+    """
+
+    name: str
+    architecture: str
+    sizes: Mapping[str, Any] = field(default_factory=dict)
+    vision: Mapping[str, Any] | None = None
+    is_quick: bool = False
+
+
+_EXPERTS = {"num_experts": 4, "num_experts_per_tok": 2, "moe_intermediate_size": 16}
+_LOCAL_EXPERTS = {"num_local_experts": 4, "num_experts_per_tok": 2}
+_DELTA_NET = {
+    "layer_types": ["linear_attention", "full_attention"],
+    "linear_key_head_dim": 8,
+    "linear_value_head_dim": 8,
+    "linear_num_key_heads": 2,
+    "linear_num_value_heads": 2,
+}
+_MAMBA = {"mamba_n_heads": 4, "mamba_d_head": 8, "mamba_d_state": 8, "mamba_chunk_size": 8}
+_SECTIONS = {"rope_type": "default", "rope_theta": 1e4, "mrope_section": [2, 1, 1]}
+_SMALL_VISION = {"hidden_size": 16, "intermediate_size": 16}
+_VISION = _SMALL_VISION | {"num_hidden_layers": 1, "num_attention_heads": 2}
+_PATCHES = _VISION | {"image_size": 16, "patch_size": 8}
+_QWEN_VISION = _SMALL_VISION | {"depth": 1, "num_heads": 2, "out_hidden_size": 16}
+_LLAMA4 = {"intermediate_size_mlp": 16, "num_local_experts": 4}
+_LLAMA4_VISION = _PATCHES | dict.fromkeys(
+    ("vision_output_dim", "projector_input_dim", "projector_output_dim"), 16
+)
+_GEMMA4 = {"vocab_size_per_layer_input": 32, "hidden_size_per_layer_input": 8, "global_head_dim": 8}
+_DEEPSEEK = {
+    "n_routed_experts": 4,
+    "num_experts_per_tok": 2,
+    "moe_intermediate_size": 16,
+    "n_group": 1,
+    "topk_group": 1,
+    "first_k_dense_replace": 1,
+    "kv_lora_rank": 8,
+    "q_lora_rank": 8,
+    "qk_rope_head_dim": 8,
+    "qk_nope_head_dim": 8,
+    "v_head_dim": 8,
+}
+
+FAMILIES = (
+    Family("Llama 2 and 3, SmolLM2", "LlamaForCausalLM"),
+    Family("Llama 4, text only", "Llama4ForCausalLM", _LLAMA4),
+    Family("Llama 4", "Llama4ForConditionalGeneration", _LLAMA4, _LLAMA4_VISION, is_quick=True),
+    Family("SmolLM3", "SmolLM3ForCausalLM"),
+    Family("Qwen2 and 2.5", "Qwen2ForCausalLM"),
+    Family("Qwen3", "Qwen3ForCausalLM"),
+    Family("Qwen3-MoE", "Qwen3MoeForCausalLM", _EXPERTS),
+    Family("Qwen3-Next", "Qwen3NextForCausalLM", _EXPERTS | _DELTA_NET),
+    Family(
+        "Qwen3-VL",
+        "Qwen3VLForConditionalGeneration",
+        {"rope_parameters": _SECTIONS},
+        _QWEN_VISION | {"deepstack_visual_indexes": [0]},
+    ),
+    Family(
+        "Qwen3.5",
+        "Qwen3_5ForConditionalGeneration",
+        _DELTA_NET | {"rope_parameters": _SECTIONS | {"partial_rotary_factor": 1.0}},
+        _QWEN_VISION,
+        is_quick=True,
+    ),
+    Family("Gemma 3, text only", "Gemma3ForCausalLM"),
+    Family("Gemma 3", "Gemma3ForConditionalGeneration", vision=_PATCHES),
+    Family("Gemma 4, text only", "Gemma4ForCausalLM", _GEMMA4),
+    Family("Gemma 4", "Gemma4ForConditionalGeneration", _GEMMA4, _VISION | {"head_dim": 8}),
+    Family("Mistral", "MistralForCausalLM"),
+    Family("Mistral 3", "Mistral3ForConditionalGeneration", vision=_PATCHES | {"head_dim": 8}),
+    Family("Mixtral", "MixtralForCausalLM", _LOCAL_EXPERTS),
+    Family("Phi-3", "Phi3ForCausalLM"),
+    Family("gpt-oss", "GptOssForCausalLM", _LOCAL_EXPERTS),
+    Family("DeepSeek-V3", "DeepseekV3ForCausalLM", _DEEPSEEK),
+    Family("LFM2", "Lfm2ForCausalLM", {"layer_types": ["conv", "full_attention"]}),
+    Family(
+        "Granite 4",
+        "GraniteMoeHybridForCausalLM",
+        _MAMBA | _LOCAL_EXPERTS | {"layer_types": ["mamba", "attention"]},
+        is_quick=True,
+    ),
+    Family("Falcon-H1", "FalconH1ForCausalLM", _MAMBA | {"mamba_d_ssm": 32}),
+    Family(
+        "Nemotron-H",
+        "NemotronHForCausalLM",
+        {"layers_block_type": ["mamba", "attention"], "mamba_num_heads": 4, "mamba_head_dim": 8}
+        | {"ssm_state_size": 8, "n_groups": 1, "chunk_size": 8},
+    ),
+    Family("Bamba", "BambaForCausalLM", _MAMBA | {"attn_layer_indices": [1]}),
+    Family(
+        "Mamba 2",
+        "Mamba2ForCausalLM",
+        {"num_heads": 4, "state_size": 8, "n_groups": 1, "chunk_size": 8},
+    ),
+    Family("T5 and Flan-T5", "T5ForConditionalGeneration"),
+    Family("mT5", "MT5ForConditionalGeneration"),
+    Family("UMT5", "UMT5ForConditionalGeneration"),
+    Family("BART", "BartForConditionalGeneration", is_quick=True),
+    Family("Pegasus", "PegasusForConditionalGeneration"),
+)
+
+_PAGE = """\
+# Language models
+
+<!-- Generated from generate/model_families.py by `make manifests`. -->
+
+The [recipe `SFT`](../how-to/recipe.md) is tested with these families. For each, a tiny model with
+random weights is trained with the default LoRA layers and then merged. The adapter on the declared
+class must give the logits of the merged model, and `fedtrain predict` and the model card's code
+must give its answer.
+
+| Family | Class that its checkpoints declare |
+|---|---|
+{rows}
+
+Other causal language models usually work too, if Transformers loads them from safetensors files
+without their own code. A multimodal model learns only from text, and keeps its vision tower
+unchanged. It is loaded as its declared class, so that a server finds the adapter's layers.
+To run a multimodal Llama 4 outside fedtrain, you need Transformers 5.24.1 or later.
+"""
+
+
+def files() -> dict[str, str]:
+    rows = "\n".join(f"| {one.name} | `{one.architecture}` |" for one in FAMILIES)
+    return {"docs/reference/models.md": _PAGE.format(rows=rows)}

@@ -1,0 +1,1 @@
+from tests.support.recipes.prediction import predict  # noqa: F401

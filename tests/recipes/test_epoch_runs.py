@@ -1,0 +1,150 @@
+"""Whole runs of one epoch: with ranks, restarts, a kill, and a released version's beginning."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from benchmarks.harness.coordinator import PATHS, until
+from fedoperator.runtime import processes
+from generate.model_families import FAMILIES
+from tests.support.recipes.families import save_family
+from tests.support.recipes.sft import a_model, a_tokenizer
+from tests.support.releases import RELEASES, unpack_release
+
+pytestmark = [pytest.mark.release, pytest.mark.processes, pytest.mark.real_python]
+
+RECORDS = [(first, last) for first in range(5, 18) for last in (18, 19)]
+# Notes the records of each step at the moment when they become an update.
+SCRIPT = """
+import json, os, pathlib, signal
+from fedtrain import Round
+from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.training import script
+
+notes, rank = pathlib.Path(os.environ["NOTES"]), os.environ["RANK"]
+compute, resume, step, seen = SFT.compute_losses, Round.resume, Round.step, []
+
+def note_records(recipe, model, batch):
+    if recipe.count_targets(batch).any():  # A rank without records gets a filler.
+        seen.extend(batch["input_ids"][:, 1:3].tolist())
+    return compute(recipe, model, batch)
+
+def end_step(rnd):
+    step(rnd)
+    with open(notes / f"seen-{rank}", "a") as file:
+        file.writelines(json.dumps(record) + "\\n" for record in seen)
+    seen.clear()
+    rnd._checkpointer.ranks.gather(None)
+    if rnd.number == 2 and rank == "0" and (notes / "kill").exists():
+        (notes / "kill").unlink()
+        os.kill(os.getpid(), signal.SIGKILL)
+    rnd._checkpointer.ranks.gather(None)
+
+SFT.compute_losses, Round.step = note_records, end_step
+Round.resume = lambda rnd, **parts: resume(rnd, every=1, **parts)
+script.run_recipe(SFT, ["--files=train.jsonl"])
+"""
+
+
+def write_training(folder, **spec):
+    spec |= {"model": {"base": {"claimName": "base"}}}
+    spec |= {"participants": [{"name": "north", "data": {"claimName": "data"}}]}
+    kind = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+    document = kind | {"metadata": {"name": "tiny"}, "spec": spec}
+    (folder / "tiny.yaml").write_text(yaml.safe_dump(document))
+
+
+def write_records(folder, records):
+    (folder / "data").mkdir()
+    (folder / "data/train.jsonl").write_text("".join(json.dumps(one) + "\n" for one in records))
+
+
+def list_words(folder, out):
+    claims = [f"--claim={name}={folder / name}" for name in ("base", "data")]
+    return ["run", folder / "tiny.yaml", f"--out={folder / out}", *claims]
+
+
+def fedtrain(*words, paths=PATHS, **variables):
+    command = [sys.executable, "-m", "fedoperator.cli", *words]
+    env = os.environ | {"PYTHONPATH": paths} | variables
+    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=900)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def read_status(out):
+    file = out / "status.yaml"
+    return yaml.safe_load(file.read_text()) if file.exists() else {}
+
+
+@pytest.mark.parametrize(
+    ("ranks", "pods", "length"),
+    [(1, "PerRound", {"steps": 1, "batchSize": 13}), (2, "Resident", {"epochs": 1 / 3})],
+)
+def test_a_killed_run_learns_each_record_once_and_has_the_same_digest(
+    tmp_path, ranks, pods, length
+):
+    a_model().save_pretrained(tmp_path / "base")
+    a_tokenizer().save_pretrained(tmp_path / "base")
+    write_records(tmp_path, ({"prompt": f"w{a} w{b}", "completion": "w4"} for a, b in RECORDS))
+    (tmp_path / "train.py").write_text(SCRIPT)
+    trainer = {"command": ["torchrun", "train.py"], "processesPerNode": ranks}
+    rounds = 2 if "steps" in length else 3
+    parameters = {"batchSize": 3, "rounds": rounds} | length
+    write_training(tmp_path, rounds=rounds, pods=pods, trainer=trainer, parameters=parameters)
+    for name in ("whole", "killed"):
+        (notes := tmp_path / f"{name}-notes").mkdir()
+        if name == "killed":
+            (notes / "kill").touch()
+        fedtrain(*list_words(tmp_path, name), NOTES=str(notes))
+        assert not (notes / "kill").exists()
+        lines = (line for file in notes.glob("seen-*") for line in file.read_text().splitlines())
+        assert sorted(tuple(json.loads(line)) for line in lines) == RECORDS
+    whole, killed = (read_status(tmp_path / name)["globalModel"] for name in ("whole", "killed"))
+    assert killed["digest"] == whole["digest"]
+
+
+@pytest.mark.parametrize("name", ["Qwen3.5", "Granite 4"])
+def test_a_training_that_0_4_began_ends_with_its_digest_and_still_merges(tmp_path, name):
+    released = unpack_release(RELEASES[5], tmp_path / "released")
+    save_family(next(family for family in FAMILIES if family.name == name), tmp_path / "base")
+    chat = [
+        {"role": "user", "content": "w5"},
+        {"role": "assistant", "content": "w6", "loss": False},
+    ]
+    chat += [{"role": "user", "content": "w7"}]
+    chats = [[*chat, {"role": "assistant", "content": f"w{n}"}] for n in range(8, 14)]
+    write_records(tmp_path, ({"messages": one} for one in chats))
+    (tmp_path / "data/train.txt").write_text("w8 w9 " * 40)
+    recipe = {"name": "SFT", "data": {"files": ["train.*"]}, "steps": 1, "batchSize": 4}
+    spec = {"pods": "Resident", "recipe": recipe | {"maxLength": 24, "learningRate": 0.01}}
+    spec |= {"adapters": {"aggregation": "Product", "rank": 2}}
+    write_training(tmp_path, rounds=1000, **spec)
+    command = [sys.executable, "-m", "fedoperator.cli", *list_words(tmp_path, "old")]
+    with subprocess.Popen(command, env=os.environ | {"PYTHONPATH": released}) as first:
+        try:
+            until(
+                lambda: first.poll() is not None or read_status(tmp_path / "old").get("round"), 600
+            )
+            first.send_signal(signal.SIGINT)
+            first.wait(120)
+        finally:
+            first.kill()
+            processes.kill(str(tmp_path / "old/children"))
+    shutil.copytree(tmp_path / "old", tmp_path / "new", symlinks=True)
+    write_training(tmp_path, rounds=read_status(tmp_path / "old")["round"] + 4, **spec)
+    fedtrain(*list_words(tmp_path, "old"), paths=released)
+    assert "this training began before 0.5.0" in fedtrain(*list_words(tmp_path, "new"))
+    old, new = (read_status(tmp_path / name)["globalModel"] for name in ("old", "new"))
+    assert new["digest"] == old["digest"]
+
+    base = f"--base={tmp_path / 'base'}"
+    fedtrain("export", tmp_path / "new", tmp_path / "merged", "--merge", base)
+    (tmp_path / "new.jsonl").write_text('{"prompt": "w5"}\n')
+    assert "predicted 1 of 1" in fedtrain("predict", tmp_path / "new", tmp_path / "new.jsonl", base)

@@ -1,0 +1,136 @@
+"""Rounds continue one order of the records, so that an epoch learns each of them exactly once."""
+
+import itertools
+import json
+import random
+from collections import Counter
+
+import numpy as np
+import pytest
+
+from fedtrain import Round
+from fedtrain.contract import SCRATCH_ENV, count_drawn, history
+from fedtrain.participant.exchange_store import Store
+from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.training import time_limit
+from fedtrain.recipes.training.batches import RoundBatches
+from tests.support.recipes.sft import Site
+
+pytestmark = pytest.mark.thorough
+
+WORDS = list(itertools.product(range(5, 17), (17, 18)))
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """A participant whose records each have two words of their own. `seen` gets those words."""
+    site, compute = Site(tmp_path, monkeypatch), SFT.compute_losses
+    rows = ({"prompt": f"w{first} w{last}", "completion": "w19"} for first, last in WORDS)
+    (site.data / "train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    site.seen = []
+
+    def note_words(recipe, model, batch):
+        site.seen += map(tuple, batch["input_ids"][:, 1:3].tolist())
+        return compute(recipe, model, batch)
+
+    monkeypatch.setattr(SFT, "compute_losses", note_words)
+    return site
+
+
+def take_seen(site):
+    seen, site.seen = site.seen, []
+    return seen
+
+
+def test_the_slices_of_all_rounds_and_ranks_are_whole_epochs():
+    generator = random.Random(0)
+    for _ in range(200):
+        rounds, epochs, world = (generator.randint(1, most) for most in (9, 3, 3))
+        size, batch_size = generator.randint(rounds, 40), generator.randint(1, 9)
+        records = [{"input_ids": [n], "labels": [n]} for n in range(size)]
+        length = {"steps": None, "epochs": epochs / rounds, "batch_size": batch_size}
+        ends = [count_drawn(number, size, **length) for number in range(rounds + 1)]
+        seen = Counter()
+        for (start, end), rank in itertools.product(itertools.pairwise(ends), range(world)):
+            share = {"start": start, "count": end - start, "rank": rank, "world": world}
+            for batch in RoundBatches(records=records, batch_size=batch_size, seed=7, **share):
+                seen.update(batch["input_ids"].flatten().tolist())
+        assert seen == dict.fromkeys(range(size), epochs)
+
+
+@pytest.mark.parametrize("resident", [True, False], ids=["resident", "per round"])
+@pytest.mark.parametrize(
+    ("rounds", "length"), [(3, {"steps": 2, "batchSize": 4}), (5, {"epochs": 0.2, "batchSize": 3})]
+)
+def test_an_epoch_in_several_rounds_learns_each_record_once(site, capfd, resident, rounds, length):
+    site.begin()
+    tasks = [site.task(n + 1, rounds=2 * rounds, **length) for n in range(2 * rounds)]
+    for group in [tasks] if resident else [[task] for task in tasks]:
+        site.run(*group)
+    first, second = site.seen[: len(WORDS)], site.seen[len(WORDS) :]
+    assert sorted(first) == sorted(second) == WORDS
+    assert first != second
+    assert "all rounds together" not in capfd.readouterr().err
+
+
+def test_an_interrupted_round_continues_its_slice(site):
+    site.begin()
+    whole, broken, resumed = (site.task(2, attempt, steps=4, batchSize=2) for attempt in (1, 2, 3))
+    site.run(whole)
+    expected, resume, step = take_seen(site), Round.resume, Round.step
+
+    def stop_after_two(rnd):
+        step(rnd)
+        if len(site.seen) == 4:
+            raise TimeoutError
+
+    with site.patch.context() as patch:
+        patch.setattr(Round, "resume", lambda rnd, **parts: resume(rnd, every=2, **parts))
+        patch.setattr(Round, "step", stop_after_two)
+        with pytest.raises(TimeoutError):
+            site.run(broken)
+    site.run(resumed)
+    assert site.seen == expected
+    assert np.array_equal(site.update(resumed), site.update(whole))
+
+
+@pytest.mark.promise
+def test_nobody_can_repeat_the_order_without_the_sealing_secret(site):
+    site.begin()
+    orders = []
+    for attempt, secret in enumerate(("", "one", "other", "one"), 1):
+        site.patch.setattr(Store, "seed_secret", lambda _, secret=secret: secret)
+        site.run(site.task(2, attempt, steps=8, batchSize=1))
+        orders.append(tuple(take_seen(site)))
+    assert orders[1] == orders[3]
+    assert len(set(orders)) == 3
+
+
+@pytest.mark.parametrize("has_scratch", [True, False])
+def test_a_duration_continues_from_the_position_on_the_scratch(site, has_scratch):
+    site.begin()
+    if not has_scratch:
+        site.patch.delenv(SCRATCH_ENV)
+    for number, attempt, seconds in ((1, 1, 30), (2, 1, 10), (2, 2, 20), (4, 1, 60)):
+        site.patch.setattr(time_limit, "monotonic", itertools.count(0, seconds).__next__)
+        if attempt == 2:  # A second attempt begins where the first did.
+            del site.seen[8:]
+        site.run(site.task(number, attempt, seconds=60, batchSize=4))
+    assert len(site.seen) == len(WORDS)
+    assert (sorted(site.seen) == WORDS) == has_scratch
+
+
+def test_the_owner_is_told_if_the_training_covers_only_a_part(site, capfd):
+    site.begin()
+    site.run(site.task(steps=1, batchSize=2))
+    warning = "warning: all rounds together train on 6 of 24 records (25%)"
+    assert warning in capfd.readouterr().err
+    assert warning in next(site.federation.scratch.rglob("data.log")).read_text()
+
+
+def test_a_training_that_began_earlier_keeps_reshuffling_and_says_so(site, capfd):
+    site.patch.setattr(history, "READING", 2)
+    site.begin()
+    site.run(*(site.task(number, epochs=1 / 3) for number in (1, 2, 3)))
+    assert len(set(site.seen)) < len(site.seen) == len(WORDS)
+    assert capfd.readouterr().err.count("warning: this training began before 0.5.0") == 1

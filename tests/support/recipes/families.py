@@ -1,0 +1,26 @@
+"""Builds a tiny checkpoint with random weights for a row of `generate.model_families`."""
+
+import torch
+import transformers
+
+from generate.model_families import SIZES, Family
+from tests.support.recipes import encoder_decoder
+from tests.support.recipes.sft import a_tokenizer
+
+_TOKENS = {"pad_token_id": 0, "bos_token_id": 1, "eos_token_id": 2}
+
+
+def save_family(family: Family, folder) -> None:
+    kind = getattr(transformers, family.architecture)
+    for file in folder.glob("*"):
+        file.unlink()
+    if kind.config_class.model_type in encoder_decoder.KINDS:
+        encoder_decoder.save_base(kind.config_class.model_type, folder)
+        return
+    text = {**SIZES, **_TOKENS, "initializer_range": 0.3, **family.sizes}
+    parts = text if family.vision is None else {"text_config": text}
+    if family.vision is not None:
+        parts["vision_config"] = dict(family.vision)
+    torch.manual_seed(0)
+    kind(kind.config_class(**parts)).save_pretrained(folder)
+    a_tokenizer().save_pretrained(folder)

@@ -1,0 +1,282 @@
+"""Reads a list of chat messages, in OpenAI's format or in ShareGPT's."""
+
+import functools
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.json_files import JsonValue, parse_json
+from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.data.values import read_text
+from fedtrain.recipes.sft.formats import BEDROCK, GEMINI, refuse_format
+
+SPEAKERS = {
+    "system": "system",
+    "developer": "system",
+    "user": "user",
+    "human": "user",
+    "assistant": "assistant",
+    "gpt": "assistant",
+    "model": "assistant",
+}
+_NEWER_SPEAKERS = {
+    "chatgpt": "assistant",
+    "function_call": "assistant",
+    "tool": "tool",
+    "function": "tool",
+    "observation": "tool",
+}
+"""The roles that versions before 0.5.0 refused."""
+_REASONING = ("reasoning content", "reasoning", "thinking")
+_CALLS = ("tool calls", "function call")
+_WEIGHTS = ("weight", "loss weight")
+_LEARNED_IF_TRUE = (*_WEIGHTS, "loss", "train", "training")
+_TRUE, _FALSE = ("true", "1", "1.0"), ("false", "0", "0.0")
+_KNOWN_KEYS = {
+    *("role", "from", "content", "value", "name", "id", "tool call id", "masked", "eot"),
+    *_REASONING,
+    *_CALLS,
+    *_LEARNED_IF_TRUE,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """A call of a tool. `arguments` is the JSON of an object."""
+
+    name: str
+    arguments: str
+    id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """A message of the system, the user, the assistant or a tool.
+
+    Args:
+        call_id, name: The call that a tool's message answers, and that tool.
+        tools: The JSON of the tools that the conversation offers, which each of its turns has.
+        ignored: The message's keys that mean nothing to the recipe.
+    """
+
+    role: str
+    content: str
+    learned: bool = False
+    reasoning: str = ""
+    calls: tuple[Call, ...] = ()
+    call_id: str = ""
+    name: str = ""
+    tools: str = ""
+    ignored: tuple[str, ...] = ()
+
+    @property
+    def is_plain(self) -> bool:
+        return not (self.reasoning or self.calls or self.role == "tool")
+
+
+def read_turns(value: object, what: str, *, old: bool = False) -> list[Turn]:
+    """The turns in a column. With `old`, read as versions before 0.5.0 did.
+
+    Raises UnusableRecord.
+    """
+    messages = value.value if isinstance(value, JsonValue) else value
+    if not isinstance(messages, list):  # A table has the messages as JSON in a cell.
+        messages = parse_json(read_text(messages, what))
+    if isinstance(messages, UnusableRecord):
+        raise UnusableRecord(f"{what} {messages}")
+    if not isinstance(messages, list) or not all(isinstance(one, dict) for one in messages):
+        raise UnusableRecord(f"{what} is not a list of messages")
+    if not messages:
+        raise UnusableRecord(f"{what} is empty")
+    read_exactly = functools.cache(lambda: _read_exact_json(value, what))
+    turns, what = [], f"a message in {what}"
+    for at, message in enumerate(messages):
+        if old:
+            turns.append(_read_old_turn(message, what))
+        else:
+            turns.append(_read_turn(message, what, functools.partial(_pick, read_exactly, at)))
+    return _name_results([turn for turn in turns if turn.content or not turn.is_plain])
+
+
+def read_tools(value: object, what: str) -> str:
+    """The JSON of a column's tools in OpenAI's format, or "" if it has none."""
+    if is_empty(value):
+        return ""
+    tools = _read_exact_json(value, what)
+    if not isinstance(tools, list) or not all(isinstance(tool, dict) for tool in tools):
+        raise UnusableRecord(f"{what} is not a list of tools")
+    wrapped = [one if "function" in one else {"type": "function", "function": one} for one in tools]
+    return _dump(wrapped, what) if wrapped else ""
+
+
+def is_empty(value: object) -> bool:
+    return (value.value if isinstance(value, JsonValue) else value) in (None, "", "[]", [])
+
+
+def write_message(turn: Turn, write_arguments: Callable[[str], object] = str) -> dict[str, Any]:
+    """The turn in OpenAI's format, in which `write_arguments` gets the JSON of each call."""
+    message: dict[str, Any] = {"role": turn.role, "content": turn.content}
+    for call in turn.calls:
+        function = {"name": call.name, "arguments": write_arguments(call.arguments)}
+        written = {"id": call.id} if call.id else {}
+        message.setdefault("tool_calls", []).append(
+            written | {"type": "function", "function": function}
+        )
+    further = {"reasoning_content": turn.reasoning, "tool_call_id": turn.call_id, "name": turn.name}
+    return message | {key: text for key, text in further.items() if text}
+
+
+def _read_old_turn(message: Mapping[str, object], what: str) -> Turn:
+    role = SPEAKERS.get(_read_speaker(message, what))
+    if role is None:
+        raise UnusableRecord(f"the role of {what} is not system, user or assistant")
+    if any(message.get(key) for key in (*_CALLS, *_REASONING)):
+        raise UnusableRecord(f"{what} has tool calls or reasoning, which need a new training")
+    weight = message.get("weight") or message.get("loss weight")
+    learned = role == "assistant" and weight not in ("0", "0.0")
+    return Turn(role, _read_content(message, what, required=role != "system"), learned)
+
+
+def _read_turn(message: Mapping[str, object], what: str, read_exactly: Callable[[], Any]) -> Turn:
+    """`read_exactly` returns the message with its own keys and numbers, which `message` lacks."""
+    _check_format(message)
+    speaker = _read_speaker(message, what)
+    role = SPEAKERS.get(speaker) or _NEWER_SPEAKERS.get(speaker)
+    if role is None:
+        raise UnusableRecord(f"the role of {what} is not system, user, assistant or tool")
+    unknown = (key for key, value in message.items() if key not in _KNOWN_KEYS and value)
+    turn = Turn(role, "", ignored=tuple(unknown))
+
+    def read(key: str) -> str:
+        return read_text(message.get(key), f"the {key} of {what}", required=False)
+
+    if role == "tool":
+        content = _read_content(message, what, required=False)
+        return replace(turn, content=content, call_id=read("tool call id"), name=read("name"))
+    if role != "assistant":
+        return replace(turn, content=_read_content(message, what, required=role == "user"))
+    if speaker == "function_call":  # ShareGPT has the call in place of the text.
+        content, calls = "", _read_calls(_parse(_read_content(message, what), what), what)
+    else:
+        calls = _find_calls(message, what, read_exactly)
+        content = _read_content(message, what, required=not calls)
+    reasoning = next(filter(None, map(read, _REASONING)), "")
+    learned, unclear = _read_marks(message)
+    turn = replace(turn, learned=learned, ignored=(*turn.ignored, *unclear))
+    return replace(turn, content=content, reasoning=reasoning, calls=calls)
+
+
+def _check_format(message: Mapping[str, object]) -> None:
+    if message.get("parts") and not message.get("content"):
+        raise refuse_format(GEMINI)
+    parts = message.get("content")
+    for part in parts if isinstance(parts, list) else ():
+        is_untyped = isinstance(part, dict) and not part.get("type")
+        if is_untyped and part.keys() & {"text", "tooluse", "toolresult"}:
+            raise refuse_format(BEDROCK)
+
+
+def _read_speaker(message: Mapping[str, object], what: str) -> str:
+    speaker = read_text(message.get("role") or message.get("from"), f"the role of {what}")
+    return speaker.strip().lower()
+
+
+def _read_content(message: Mapping[str, object], what: str, *, required: bool = True) -> str:
+    content = message.get("content") or message.get("value")
+    if isinstance(content, list):
+        if not all(isinstance(part, dict) and part.get("type") == "text" for part in content):
+            raise UnusableRecord(f"{what} has parts that are not text")
+        content = "".join(read_text(p.get("text") or p.get("value"), what) for p in content)
+    return read_text(content, what, required=required)
+
+
+def _read_marks(message: Mapping[str, object]) -> tuple[bool, list[str]]:
+    """Whether an answer is to be learned, and the marks that are neither true nor false."""
+    learned, unclear = True, []
+    for key in (*_LEARNED_IF_TRUE, "masked"):
+        if message.get(key) in (None, ""):
+            continue
+        mark = str(message[key]).strip().lower()
+        if mark in (_TRUE if key == "masked" else _FALSE):
+            learned = False
+        elif mark not in (*_TRUE, *_FALSE):
+            unclear.append(key)
+    return learned, unclear
+
+
+def _find_calls(
+    message: Mapping[str, object], what: str, read_exactly: Callable[[], Any]
+) -> tuple[Call, ...]:
+    key = next((key for key in _CALLS if not is_empty(message.get(key))), None)
+    if key is None:
+        return ()
+    found = message[key]
+    if isinstance(found, str):
+        return _read_calls(_parse(found, what), what)
+    if any(not isinstance(one.get("arguments"), str) for _, one in _list_functions(found, what)):
+        exact = {normalize_name(name): value for name, value in read_exactly().items()}
+        found = exact[key]
+    return _read_calls(found, what)
+
+
+def _list_functions(calls: object, what: str) -> Iterator[tuple[object, dict[str, object]]]:
+    """The id and the function of each call, which older formats do not wrap."""
+    for call in calls if isinstance(calls, list) else [calls]:
+        function = (call.get("function") or call) if isinstance(call, dict) else None
+        if not isinstance(call, dict) or not isinstance(function, dict):
+            raise UnusableRecord(f"{what} has a tool call that is not an object")
+        yield call.get("id"), function
+
+
+def _read_calls(value: object, what: str) -> tuple[Call, ...]:
+    calls = []
+    for call_id, function in _list_functions(value, what):
+        arguments = function.get("arguments") or {}
+        if isinstance(arguments, str):
+            arguments = _parse(arguments, f"a tool call of {what}")
+        if not isinstance(arguments, dict):
+            raise UnusableRecord(f"the arguments of a tool call of {what} are not an object")
+        name = read_text(function.get("name"), f"the name in a tool call of {what}")
+        call_id = "" if call_id is None else str(call_id)
+        calls.append(Call(name, _dump(arguments, what), read_text(call_id, what, required=False)))
+    return tuple(calls)
+
+
+def _name_results(turns: Sequence[Turn]) -> list[Turn]:
+    """Some templates need the name of the tool that answers, which OpenAI's format leaves out."""
+    waiting: list[Call] = []
+    named = []
+    for turn in turns:
+        if turn.role == "assistant":
+            waiting = list(turn.calls)
+        elif turn.role == "tool" and waiting:
+            call = next((call for call in waiting if call.id == turn.call_id), waiting[0])
+            waiting.remove(call)
+            turn = replace(turn, name=turn.name or call.name)
+        named.append(turn)
+    return named
+
+
+def _pick(read_list: Callable[[], Any], at: int) -> Any:
+    return read_list()[at]
+
+
+def _read_exact_json(value: object, what: str) -> Any:
+    if isinstance(value, JsonValue):
+        return _parse(value.find_text(), what)
+    if isinstance(value, list | dict):  # Parquet gives an object the keys of all the others.
+        raise UnusableRecord(f"{what} has tools or arguments as objects; store them as JSON text")
+    return _parse(read_text(value, what), what)
+
+
+def _parse(text: str, what: str) -> Any:
+    try:
+        return json.loads(text, strict=False)
+    except (ValueError, RecursionError):
+        raise UnusableRecord(f"{what} has JSON that is not valid") from None
+
+
+def _dump(value: object, what: str) -> str:
+    return read_text(json.dumps(value, ensure_ascii=False), what)

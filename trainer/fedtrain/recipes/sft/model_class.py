@@ -1,0 +1,48 @@
+"""Chooses the class of Transformers as which SFT loads the base model.
+
+For Qwen3.5 and Llama 4, `AutoModelForCausalLM` loads only the text model, whose layers have other
+names than those of the class that the checkpoint declares. Servers load the declared class, and
+would not find the layers of such an adapter.
+"""
+
+from pathlib import Path
+from typing import Any
+
+from transformers import AutoModelForCausalLM, AutoModelForImageTextToText, AutoModelForSeq2SeqLM
+from transformers.models.auto.modeling_auto import (
+    MODEL_FOR_CAUSAL_LM_MAPPING_NAMES,
+    MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES,
+)
+
+from fedtrain.files.adapter_config import BASE_CONFIG_FILE
+from fedtrain.files.model_config import parse_object
+from fedtrain.files.tensorfile import read_text
+from fedtrain.recipes.training.stored_model import read_global_config
+
+
+def choose_class(config: Any, adapter: Path | None, *, old: bool) -> Any:
+    """The auto class for the base model that has `config`.
+
+    Args:
+        adapter: An exported adapter that will be loaded, if any.
+        old: Whether the training began before 0.5.0.
+    """
+    if config.is_encoder_decoder:
+        return AutoModelForSeq2SeqLM
+    multimodal = MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES.get(config.model_type)
+    if multimodal is None or multimodal not in (config.architectures or ()):
+        return AutoModelForCausalLM
+    text_only = MODEL_FOR_CAUSAL_LM_MAPPING_NAMES.get(config.model_type)
+    # A new training may continue a model that an earlier version has trained as the text model.
+    if text_only and (old or text_only in _list_trained_classes(adapter)):
+        return AutoModelForCausalLM
+    return AutoModelForImageTextToText
+
+
+def _list_trained_classes(adapter: Path | None) -> list[object]:
+    if adapter is None:
+        trained = read_global_config()
+    else:
+        trained = parse_object(read_text(adapter / BASE_CONFIG_FILE))
+    names = trained.get("architectures")
+    return names if isinstance(names, list) else []

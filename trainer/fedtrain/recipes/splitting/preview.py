@@ -1,0 +1,145 @@
+"""`python -m fedtrain.recipes.splitting.preview FOLDER`: what SFT will make of the written files.
+
+It runs the recipe's own reader on them, or on a sample, and needs the model's config and tokenizer,
+but not its weights. Without those, the answer has only the key `unavailable`, with the cause.
+"""
+
+import math
+import os
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from fedtrain.common import installation
+from fedtrain.common.short_process import hide_packages
+from fedtrain.contract import splitting
+from fedtrain.files import hub_download
+from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
+from fedtrain.recipes.data.cache import split_record
+from fedtrain.recipes.data.counts import WARNING
+from fedtrain.recipes.sft.encoder import ExampleEncoder
+from fedtrain.recipes.sft.preview import show_record
+from fedtrain.recipes.splitting.answer import answer_request
+
+_SAMPLE_BYTES, _SAMPLE_RECORDS = 1_000_000, 500
+_MEASURED_TOKENS = 8192
+"""More than `choose_max_length` ever gives."""
+
+
+class _Unavailable(Exception):
+    """The tokenizer or the config cannot be had."""
+
+
+def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Preview:
+    """Raises DataError or ContractError if the training would fail on these records."""
+    tokenizer, config, stops = _load(request.model)
+    text_config, is_separate = config.get_text_config(), bool(config.is_encoder_decoder)
+    context = getattr(text_config, "max_position_embeddings", None)
+    options = DataOptions(
+        files=(splitting.DATA_FOLDER,),
+        columns=request.columns,
+        context=tuple(request.context),
+        max_length=_MEASURED_TOKENS,
+        for_owner=True,
+    )
+    with tempfile.TemporaryDirectory(dir=folder) as name:
+        sample = Path(name)
+        sampled = _write_sample(folder, sample, request.records)
+
+        def read(max_length: int, log: Callable[[str], None]) -> TokenDataset:
+            own = replace(options, max_length=max_length)
+            encoder = ExampleEncoder(
+                tokenizer,
+                own,
+                request.system_prompt,
+                stops,
+                shorten=not request.is_plain_text,
+                separate_answers=is_separate,
+            )
+            return prepare(sample, own, encoder, sample / "tokens", log=log)[0]
+
+        needed = _find_longest(read(_MEASURED_TOKENS, lambda _: None))
+        if not is_separate:  # A test's prompt leaves room for the longest answer.
+            needed += request.max_new_tokens or 0
+        limit = splitting.choose_max_length(needed, context, is_plain_text=request.is_plain_text)
+        lines: list[str] = []
+        records = read(limit, lines.append)
+        return splitting.Preview(
+            max_length=limit,
+            width=getattr(text_config, "hidden_size", None),
+            sampled=sampled,
+            records=len(records),
+            tokens=sum(_count_tokens(records[at], is_separate) for at in range(len(records))),
+            # The columns were reported when the file was split, with all that it had.
+            report=[lines[0], *(line for line in lines[1:] if line.startswith(WARNING))],
+            shown=list(show_record(tokenizer, records[0], is_separate=is_separate)),
+        )
+
+
+def _load(model: str) -> tuple[Any, Any, list[int]]:
+    """The tokenizer, the config, and the stop tokens as far as they are known without weights."""
+    if missing := installation.describe_missing("it", "transformers", "jinja2"):
+        raise _Unavailable(missing)
+    from transformers import AutoConfig, AutoTokenizer, GenerationConfig
+
+    try:
+        files = Path(model) if os.path.isdir(model) else hub_download.fetch_without_weights(model)
+        options: dict[str, Any] = {"trust_remote_code": False, "local_files_only": True}
+        config = AutoConfig.from_pretrained(files, **options)
+        tokenizer = AutoTokenizer.from_pretrained(files, **options)
+        listed: Any = None
+        if (files / "generation_config.json").exists():
+            listed = GenerationConfig.from_pretrained(files).eos_token_id
+    except (hub_download.FetchError, OSError, ValueError) as error:
+        raise _Unavailable(str(error).partition("\n")[0]) from error
+    stops = [listed] if isinstance(listed, int) else listed or []
+    added = set(tokenizer.get_added_vocab().values())
+    return tokenizer, config, [tokenizer.eos_token_id, *(n for n in stops if n in added)]
+
+
+def _write_sample(folder: Path, sample: Path, records: int) -> int:
+    """Copy evenly spaced ones of the training `records`, and return their number.
+
+    The others leave empty lines, so that the recipe's report has the right line numbers.
+    """
+    paths = sorted(folder.glob(f"{splitting.DATA_FOLDER}/*/{splitting.TRAIN_FILE}"))
+    size = sum(path.stat().st_size for path in paths)
+    every = math.ceil(max(size / _SAMPLE_BYTES, records / _SAMPLE_RECORDS))
+    count = 0
+    for path in paths:
+        target = sample / path.relative_to(folder)
+        target.parent.mkdir(parents=True)
+        with path.open("rb") as source, target.open("wb") as copy:
+            for number, line in enumerate(source):
+                is_chosen = number % every == 0
+                copy.write(line if is_chosen else b"\n")
+                count += is_chosen
+    return count
+
+
+def _find_longest(records: TokenDataset) -> int:
+    rows = (row for at in range(len(records)) for row in split_record(records[at]))
+    return max(max(len(row["input_ids"]), len(row["labels"])) for row in rows)
+
+
+def _count_tokens(record: dict[str, list[int]], is_separate: bool) -> int:
+    return len(record["input_ids"]) + (len(record["labels"]) if is_separate else 0)
+
+
+def main(folder: Path) -> int:
+    def work(request: dict[str, Any]) -> object:
+        try:
+            return preview(splitting.PreviewRequest(**request), folder)
+        except _Unavailable as cause:
+            return {"unavailable": str(cause)}
+
+    return answer_request(folder, work)
+
+
+if __name__ == "__main__":
+    os.environ |= {"TRANSFORMERS_VERBOSITY": "error", "HF_HUB_DISABLE_PROGRESS_BARS": "1"}
+    with hide_packages("torch"):  # which Transformers would take seconds to import
+        sys.exit(main(Path(sys.argv[1])))

@@ -1,0 +1,78 @@
+"""Decides which part of a participant's shuffled records a round without a budget trains on.
+
+A participant has one order for each epoch, and each round continues where the one before it ends.
+With `steps` or `epochs`, that position follows from the round's number, so a missed round skips its
+records. With `duration`, it is kept in
+
+    $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/position.json
+"""
+
+import json
+from dataclasses import asdict, dataclass
+
+from fedtrain.checkpoint import round_state
+from fedtrain.common import atomic
+from fedtrain.distributed.collective import Ranks
+from fedtrain.files.publication import make_folder
+from fedtrain.log import log
+from fedtrain.participant.round import Round, get_task
+from fedtrain.recipes.training.settings import Tuning
+
+POSITION_FILE = "position.json"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Slice:
+    """The records of round `number`: `count` after the first `start`, in the orders that the seed
+    of round `first` gives."""
+
+    number: int
+    first: int
+    start: int
+    count: int
+
+
+def choose_slice(
+    rnd: Round, tuning: Tuning, available: int, ranks: Ranks, *, reshuffles: bool
+) -> Slice:
+    """The most that the round trains on; collective.
+
+    Args:
+        reshuffles: Whether each round has an order of its own, as it had before 0.5.0.
+    """
+    number, count = rnd.number, tuning.find_position(1, available)
+    if reshuffles or rnd.final:  # Personal fine-tuning has a length of its own.
+        return Slice(number=number, first=number, start=0, count=count)
+    if tuning.seconds is None:
+        start = tuning.find_position(number - 1, available)
+        end = tuning.find_position(number, available)
+        return Slice(number=number, first=1, start=start, count=end - start)
+    last: Slice | None = ranks.broadcast(_read_last_slice(rnd) if ranks.rank == 0 else None)
+    if last is None:
+        return Slice(number=number, first=number, start=0, count=count)
+    start = last.start if last.number == number else last.start + last.count
+    return Slice(number=number, first=last.first, start=start, count=count)
+
+
+def save_slice(rnd: Round, trained: Slice) -> None:
+    """Note what a round with `duration` has trained on, if there is a scratch volume."""
+    task = get_task(rnd)
+    if task is None or rnd.final or not round_state.is_persistent():
+        return
+    folder = round_state.participant_folder(task)
+    with round_state.scratch_errors("ScratchNotWritable"):
+        make_folder(folder)
+        atomic.replace_file(folder / POSITION_FILE, json.dumps(asdict(trained)))
+
+
+def _read_last_slice(rnd: Round) -> Slice | None:
+    if (task := get_task(rnd)) is None:
+        return None
+    try:
+        saved = json.loads((round_state.participant_folder(task) / POSITION_FILE).read_bytes())
+        return Slice(**{name: int(value) for name, value in saved.items()})
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, TypeError, AttributeError) as error:
+        log(f"cannot read {POSITION_FILE} ({type(error).__name__}), so the records are reshuffled")
+        return None
