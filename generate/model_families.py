@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 SIZES: Mapping[str, Any] = {
-    "vocab_size": 32,
+    "vocab_size": 272,
     "hidden_size": 16,
     "intermediate_size": 16,
     "num_hidden_layers": 2,
@@ -57,7 +57,11 @@ _LLAMA4 = {"intermediate_size_mlp": 16, "num_local_experts": 4}
 _LLAMA4_VISION = _PATCHES | dict.fromkeys(
     ("vision_output_dim", "projector_input_dim", "projector_output_dim"), 16
 )
-_GEMMA4 = {"vocab_size_per_layer_input": 32, "hidden_size_per_layer_input": 8, "global_head_dim": 8}
+_GEMMA4 = {
+    "vocab_size_per_layer_input": 272,
+    "hidden_size_per_layer_input": 8,
+    "global_head_dim": 8,
+}
 _DEEPSEEK = {
     "n_routed_experts": 4,
     "num_experts_per_tok": 2,

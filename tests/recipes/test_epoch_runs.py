@@ -67,7 +67,7 @@ def write_records(folder, records):
 
 def list_words(folder, out):
     claims = [f"--claim={name}={folder / name}" for name in ("base", "data")]
-    return ["run", folder / "tiny.yaml", f"--out={folder / out}", *claims]
+    return ["run", folder / "tiny.yaml", "--give-up-after=90s", f"--out={folder / out}", *claims]
 
 
 def fedtrain(*words, paths=PATHS, **variables):
@@ -81,6 +81,10 @@ def fedtrain(*words, paths=PATHS, **variables):
 def read_status(out):
     file = out / "status.yaml"
     return yaml.safe_load(file.read_text()) if file.exists() else {}
+
+
+def count_rounds(out):
+    return read_status(out).get("globalModel", {}).get("round", 0)
 
 
 @pytest.mark.parametrize(
@@ -123,15 +127,13 @@ def test_a_training_that_0_4_began_ends_with_its_digest_and_still_merges(tmp_pat
     write_records(tmp_path, ({"messages": one} for one in chats))
     (tmp_path / "data/train.txt").write_text("w8 w9 " * 40)
     recipe = {"name": "SFT", "data": {"files": ["train.*"]}, "steps": 1, "batchSize": 4}
-    spec = {"pods": "Resident", "recipe": recipe | {"maxLength": 24, "learningRate": 0.01}}
+    spec = {"pods": "Resident", "recipe": recipe | {"maxLength": 70, "learningRate": 0.01}}
     spec |= {"adapters": {"aggregation": "Product", "rank": 2}}
     write_training(tmp_path, rounds=1000, **spec)
     command = [sys.executable, "-m", "fedoperator.cli", *list_words(tmp_path, "old")]
     with subprocess.Popen(command, env=os.environ | {"PYTHONPATH": released}) as first:
         try:
-            until(
-                lambda: first.poll() is not None or read_status(tmp_path / "old").get("round"), 600
-            )
+            until(lambda: first.poll() is not None or count_rounds(tmp_path / "old"), 300)
             first.send_signal(signal.SIGINT)
             first.wait(120)
         finally:

@@ -78,9 +78,11 @@ def test_the_adapter_the_merged_model_and_predict_agree(site, tmp_path, predict,
     file.write_text("".join(json.dumps({"prompt": prompt}) + "\n" for prompt in PROMPTS))
     expected = [run_card(merged, prompt) for prompt in PROMPTS]
     assert any(expected)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(merged)
+    assert "w5 w6" in tokenizer.decode(tokenizer.encode("w5 w6")), "the prompts reach the model"
     assert run_card(site.out, PROMPTS[0]) == expected[0]
     for folder in (site.out, merged):
-        lines = predict(folder, file).out.splitlines()
+        lines = predict(folder, file).out.split("\n")[:-1]
         assert [json.loads(line)["prediction"] for line in lines] == expected
 
 

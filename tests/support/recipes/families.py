@@ -5,9 +5,9 @@ import transformers
 
 from generate.model_families import SIZES, Family
 from tests.support.recipes import encoder_decoder
-from tests.support.recipes.sft import a_tokenizer
+from tests.support.recipes.templates import CHATML, a_chat_tokenizer
 
-_TOKENS = {"pad_token_id": 0, "bos_token_id": 1, "eos_token_id": 2}
+_TOKENS = {"pad_token_id": 0, "bos_token_id": 258, "eos_token_id": 257}
 
 
 def save_family(family: Family, folder) -> None:
@@ -23,4 +23,5 @@ def save_family(family: Family, folder) -> None:
         parts["vision_config"] = dict(family.vision)
     torch.manual_seed(0)
     kind(kind.config_class(**parts)).save_pretrained(folder)
-    a_tokenizer().save_pretrained(folder)
+    # Transformers rebuilds the tokenizers of some families, and only one of bytes survives that.
+    a_chat_tokenizer(CHATML).save_pretrained(folder)
