@@ -38,7 +38,7 @@ def run_in_process(name, folder):
     return (preview if name == preview.__name__ else program).main(Path(folder))
 
 
-def stay_offline(name):
+def stay_offline(name, _):
     raise hub_download.FetchError(hub_download.FAILED, f"fetching {name} failed")
 
 
@@ -467,3 +467,25 @@ def test_marks_and_calls_are_kept_and_unknown_keys_are_named(init):
 def test_a_file_that_a_language_model_would_misread_is_refused(init, record, flags, cause):
     records = (record | {next(iter(record)): f"text {n}"} for n in range(30))
     assert cause in " ".join(init(write_lines(records), *flags, code=1).split())
+
+
+def test_the_longest_record_decides_the_length_even_if_the_sample_misses_it(init):
+    records = [{"prompt": f"q {n}", "completion": "a"} for n in range(3000)]
+    records[1501]["prompt"] = "x" * 900
+    init(write_lines(records), save_model())
+    assert read_spec()["recipe"]["maxLength"] == 1024
+
+
+def test_offline_the_windows_are_estimated(init):
+    printed = init(write_lines({"text": f"{n} " + "word " * 20_000} for n in range(45)))
+    assert "warning: all rounds together train on 960 of 1,188 records" in printed
+
+
+def test_conversations_that_open_alike_are_dealt_out(init):
+    init(write_lines({"messages": a_chat("Hello", "Hi", f"q {n}", "a")} for n in range(60)))
+    assert set(Counter(name for name, *_ in read_records()).values()) == {20}
+
+
+def test_a_single_text_cannot_be_split(init):
+    Path("book.txt").write_text("word " * 100)
+    assert "book.txt is a single text" in init("book.txt", "--plain-text", code=1)

@@ -10,6 +10,8 @@ from fedtrain.recipes import data
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.questions import read_question
+from fedtrain.recipes.sft.replies import ReplyDecoder
+from fedtrain.recipes.sft.template import ChatTemplate
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.records import decode, load
 from tests.support.recipes.sft import Site
@@ -64,12 +66,12 @@ def write_lines(records):
     return "".join(json.dumps(record) + "\n" for record in records)
 
 
-def a_tool_chat(arguments=ARGUMENTS, **more):
+def a_tool_chat(arguments=ARGUMENTS, times=1, **more):
     call = {"id": "abcdefghi", "type": "function"}
     call["function"] = {"name": "get_weather", "arguments": arguments}
     return [
         {"role": "user", "content": "Weather?"},
-        {"role": "assistant", "content": None, "tool_calls": [call], **more},
+        {"role": "assistant", "content": None, "tool_calls": [call] * times, **more},
         {"role": "tool", "tool_call_id": "abcdefghi", "content": "wet"},
         {"role": "assistant", "content": "Rain."},
     ]
@@ -144,8 +146,10 @@ def test_sharegpts_calls_and_tables_with_json_cells_are_read_alike(tmp_path):
 def test_reasoning_is_written_as_the_template_writes_it(tmp_path, key, name, stop, expected):
     question, answer = a_chat("Weather?", "Rain.")
     record = {"messages": [question, answer | {key: "Clouds."}]}
-    _, [(_, learned)] = read_answers(tmp_path, read_template(name), [stop], [record])
+    tokenizer, [(_, learned)] = read_answers(tmp_path, read_template(name), [stop], [record])
     assert learned == expected
+    replies = ReplyDecoder(tokenizer, ChatTemplate(tokenizer).frame)
+    assert replies.decode(tokenizer.encode(learned)) == "Rain."
 
 
 @pytest.mark.parametrize(
@@ -155,6 +159,7 @@ def test_reasoning_is_written_as_the_template_writes_it(tmp_path, key, name, sto
         ("smollm2", {"messages": a_chat("a", "b"), "tools": TOOLS}, "the list of tools"),
         ("qwen2_5", {"messages": a_tool_chat(reasoning="Hm.")}, "leaves out reasoning"),
         ("llama3_1", {"messages": a_tool_chat(content="Wait.")}, "the text beside tool calls"),
+        ("gptoss", {"messages": a_tool_chat(times=2)}, "all tool calls of a turn but the first"),
         (None, {"messages": a_tool_chat()}, "leaves out tool calls"),
     ],
 )
@@ -205,7 +210,7 @@ def test_records_without_a_good_answer_are_no_damage(tmp_path):
 
 @pytest.mark.promise
 def test_an_unknown_key_is_named_to_the_owner_alone(tmp_path):
-    (tmp_path / "a.jsonl").write_text(write_lines([a_marked_chat(secret_rating="bad")]))
+    (tmp_path / "a.jsonl").write_text(write_lines([a_marked_chat(secret_rating=False)]))
     logged, told, options = [], [], DataOptions(files=("a.jsonl",))
     encoder = an_encoder(a_chat_tokenizer(CHATML))
     ways = {"log": logged.append, "tell_owner": told.append}
@@ -218,6 +223,12 @@ def test_alpacas_history_comes_first_and_an_instruction_may_be_empty(tmp_path):
     record = {"instruction": "", "input": "c", "output": "d", "history": [["a", "b"]]}
     found, _ = load(tmp_path, "a.jsonl", write_lines([record]))
     assert decode(found) == [("a\nb<eos>c\nd<eos>", "b<eos>d<eos>")]
+
+
+def test_an_answer_that_repeats_its_prompt_has_it_once(tmp_path):
+    record = {"prompt": "a", "chosen": a_chat("a", "b"), "rejected": a_chat("a", "c")}
+    found, _ = load(tmp_path, "a.jsonl", write_lines([record]), columns={"completion": "chosen"})
+    assert decode(found) == [("a\nb<eos>", "b<eos>")]
 
 
 GOOD = {"prompt": "a", "completion": "b"}

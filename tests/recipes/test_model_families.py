@@ -13,6 +13,7 @@ from safetensors.torch import load_file, save_file
 
 from fedoperator.cards import card_code
 from fedtrain.contract import RECIPE_FILE, history
+from fedtrain.files import hub_download
 from fedtrain.hf.merge import merge
 from fedtrain.recipes.sft import recipe
 from generate.model_families import FAMILIES
@@ -27,6 +28,11 @@ BY_NAME = {family.name: family for family in FAMILIES}
 ROWS = [pytest.param(f, marks=() if f.is_quick else for_release, id=f.name) for f in FAMILIES]
 PROMPTS = ["w5 w6 w7 w8", "w9", "w10 w11"]
 NEW_TOKENS = 6
+BART = "facebook/bart-large-cnn"
+NEWS = [
+    "Doctor: How long have you had the cough? Patient: For three weeks, and it is worse at night.",
+    "The hospital opened a new ward on Monday. It has forty beds and took two years to build.",
+]
 
 
 @pytest.fixture
@@ -131,3 +137,19 @@ def test_an_earlier_training_keeps_its_decoding_and_is_warned(site, capfd, readi
     site.run(task := site.exchange.evaluate())
     assert site.exchange.receipt(task).metrics["rouge1"] == (0 if is_empty else 1)
     assert ("warning: 1 of 1 generated answers are empty" in capfd.readouterr().err) == is_empty
+
+
+@for_release
+def test_the_untuned_bart_large_cnn_answers_as_its_cards_code_does(tmp_path, predict):
+    folder = tmp_path / "bart"
+    hub_download.link_files(*hub_download.fetch(BART, None, None, early=False), folder)
+    (folder / RECIPE_FILE).write_text(json.dumps({"arguments": ["--max-new-tokens=12"]}))
+    if not (folder / "tokenizer_config.json").exists():  # as in any export
+        (folder / "tokenizer_config.json").write_text("{}")
+    (file := tmp_path / "new.jsonl").write_text(
+        "".join(json.dumps({"prompt": t}) + "\n" for t in NEWS)
+    )
+    answers = [json.loads(line)["prediction"] for line in predict(folder, file).out.splitlines()]
+    print(answers)
+    assert all(answers)
+    assert answers == [run_card(folder, text) for text in NEWS]

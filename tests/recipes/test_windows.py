@@ -11,13 +11,12 @@ from fedtrain.distributed import collective
 from fedtrain.errors import DataError
 from fedtrain.privacy import budget
 from fedtrain.privacy.patients import Patients
-from fedtrain.recipes.data import IGNORED, columns, json_files
+from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS
-from fedtrain.recipes.sft import tokens
 from fedtrain.recipes.training.private_passes import PrivatePasses
 from tests.support.privacy.hospital import BUDGET
-from tests.support.recipes.records import decode, load
-from tests.support.recipes.sft import Site
+from tests.support.recipes.records import decode, load, prepare
+from tests.support.recipes.sft import Site, a_tokenizer
 from tests.support.recipes.templates import a_chat_tokenizer, an_encoder, encode
 
 TEXT = "The quick brown fox jumps over the lazy dog."
@@ -47,17 +46,17 @@ def test_each_token_is_learned_once_after_the_one_before_it(limit, adds_bos):
 
 
 @pytest.mark.parametrize("name", ["book.txt", "book.jsonl", "book.json"])
-def test_a_book_is_longer_than_any_other_record_may_be(tmp_path, monkeypatch, name):
-    for module in (columns, json_files, tokens):
-        monkeypatch.setattr(module, "MAX_RECORD_CHARACTERS", 2000)
-    book = TEXT * 200
+def test_a_book_is_longer_than_any_other_record_may_be(tmp_path, name):
+    book = "word " * (MAX_RECORD_CHARACTERS // 5 + 100)
     content = {
         "txt": book,
         "jsonl": json.dumps({"text": book}),
         "json": json.dumps([{"text": book}]),
     }
-    records, _ = load(tmp_path, name, content[name.partition(".")[2]], max_length=100)
-    assert "".join(learned for _, learned in decode(records)) == f"{book}<eos>"
+    (tmp_path / name).write_text(content[name.partition(".")[2]])
+    records, _ = prepare(tmp_path, DataOptions(files=(name,)), a_tokenizer(), tmp_path / ".c")
+    learned = sum(label != IGNORED for record in records for label in record["labels"])
+    assert learned == len(book.split()) + 1
 
 
 def test_a_long_conversation_is_still_refused(tmp_path):

@@ -126,6 +126,8 @@ def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
         auto, use = "AutoModelForTokenClassification", _tag(config)
     else:
         auto, use = None, []
+    if use and any(word.startswith("--column=context=") for word in _list_arguments(export)):
+        use.insert(0, "# In training, the context followed the text after an empty line.")
     has_tokenizer = (export / "tokenizer_config.json").exists()
     imports = ["import peft", "import transformers"] if adapter else ["import transformers"]
     load = _load_adapter(auto, config) if adapter else _load_model(auto)
@@ -163,14 +165,16 @@ def _decode_greedily(export: Path, *, is_adapter: bool, further: str = "") -> st
 
 def _find_length(export: Path) -> int:
     """The most tokens that `fedtrain predict` would give an answer."""
-    settings = _read(export / RECIPE_FILE)
-    words = settings.get("arguments")
-    options = map(_LENGTH_OPTION.fullmatch, map(str, words if isinstance(words, list) else ()))
-    option = next(filter(None, options), None)
-    max_length = _as_dict(settings.get("parameters")).get("maxLength")
+    option = next(filter(None, map(_LENGTH_OPTION.fullmatch, _list_arguments(export))), None)
+    max_length = _as_dict(_read(export / RECIPE_FILE).get("parameters")).get("maxLength")
     if type(max_length) is not int:
         max_length = RECIPES["SFT"].settings["maxLength"]
     return choose_answer_length(int(option[1]) if option else None, max_length)
+
+
+def _list_arguments(export: Path) -> list[str]:
+    words = _read(export / RECIPE_FILE).get("arguments")
+    return list(map(str, words)) if isinstance(words, list) else []
 
 
 def _define_system(prompt: str | None) -> list[str]:

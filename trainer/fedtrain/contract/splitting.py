@@ -8,7 +8,10 @@ DATA_FOLDER, KEYS_FOLDER = "data", "rehearsal-keys"
 TRAIN_FILE, TEST_FILE = "train.jsonl", "test.jsonl"
 REQUEST_FILE, RESULT_FILE = "request.json", "result.json"
 MAX_PARTICIPANTS = 50
-_SHORTEST, _LONGEST, _WINDOW = 256, 4096, 1024
+BYTES_PER_TOKEN = 3
+"""A token has about three bytes or more in most languages."""
+WINDOW = 1024
+_SHORTEST, _LONGEST = 256, 4096
 
 
 def choose_max_length(needed: int, context: int | None, *, is_plain_text: bool) -> int:
@@ -17,7 +20,7 @@ def choose_max_length(needed: int, context: int | None, *, is_plain_text: bool) 
     Plain text loses nothing in shorter windows, which take less time.
     """
     fitting = max(_SHORTEST, 1 << (needed - 1).bit_length())
-    return min(fitting, _WINDOW if is_plain_text else _LONGEST, context or _LONGEST)
+    return min(fitting, WINDOW if is_plain_text else _LONGEST, context or _LONGEST)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +62,7 @@ class SplitResult:
         labels: Each label's number of training records.
         answer_bytes: A length in UTF-8 that few answers of SFT exceed.
         record_bytes: The length of SFT's longest record in UTF-8.
+        windows: About how many windows plain texts have in all, judging by their bytes.
         shared_people: How many people have records at several participants.
         notes: Sentences on how the files were read, and on the records that were left out.
         roster: The fingerprint of a rehearsal's keys.
@@ -73,6 +77,7 @@ class SplitResult:
     is_english: bool
     answer_bytes: int
     record_bytes: int
+    windows: int
     shared_people: int
     shares: list[SplitShare]
     notes: list[str] = field(default_factory=list)

@@ -78,10 +78,20 @@ def fetch(
     return outcomes[0]
 
 
-def fetch_without_weights(name: str) -> Path:
-    """Download a model's config and tokenizer unless they are cached. Raises FetchError."""
+def fetch_without_weights(name: str, temporary: Path) -> Path:
+    """The folder with a model's config and tokenizer. Raises FetchError.
+
+    Unless the usual cache has them, they go to `temporary`, because a snapshot without weights
+    would mislead a later run that is offline.
+    """
+    from huggingface_hub import try_to_load_from_cache
+
+    with contextlib.suppress(ValueError):  # The download explains an invalid name.
+        found = [try_to_load_from_cache(name, file) for file in ("config.json", "tokenizer.json")]
+        if all(isinstance(path, str) for path in found):
+            return Path(str(found[0])).parent
     patterns = [one for one in contract.BASE_FILES if "safetensors" not in one]
-    return _download(name, None, None, patterns)
+    return _download(name, None, temporary, patterns)
 
 
 def _download(name: str, revision: str | None, cache: Path | None, patterns: Sequence[str]) -> Path:

@@ -66,7 +66,7 @@ class AnswerScorer:
         self._generator = Generator(model, max_new_tokens, first_token=first)
         self._samples: list[Sample] = []
         self._frame = Frame(cue="") if has_encoder else ChatTemplate(tokenizer).frame
-        self.decode = ReplyDecoder(tokenizer, self._frame).decode
+        self.decode = ReplyDecoder(tokenizer, self._frame, old=old).decode
 
     def generate(
         self, prompts: Sequence[Sequence[int]], *, tokens: int, size: int | None

@@ -223,6 +223,11 @@ def advise_columns(
             "predict that column, use the recipe TextClassification, or set "
             f"recipe.data.columns to {{prompt: text, completion: {labels[0]}}}"
         )
+    if "label" in unused and "text" not in used:
+        yield (
+            "warning: every answer is learned, whatever column label says; if it rates the "
+            "answers, remove the bad ones"
+        )
     if not {"messages", "conversations"} & set(used):
         yield from advise_context(unused)
 

@@ -1,5 +1,6 @@
 """Makes a conversation or a text of a record's values."""
 
+import functools
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -13,7 +14,7 @@ from fedtrain.recipes.data.record_types import (
 )
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.sft.formats import WrongFormat
-from fedtrain.recipes.sft.messages import SPEAKERS, Turn, is_empty, read_tools, read_turns
+from fedtrain.recipes.sft.messages import Turn, is_empty, is_speaker, read_tools, read_turns
 
 Example = str | tuple[Turn, ...]  # a text, which is learned whole, or a conversation
 
@@ -59,7 +60,10 @@ def read_conversation(
             raise UnusableRecord(f"column {role} needs a training that began with 0.5.0 or later")
     if "prompt" in values:
         asked = [replace(turn, learned=False) for turn in turns("prompt", "user")]
-        conversation = asked + turns("completion", "assistant")
+        answered = turns("completion", "assistant")
+        # Some preference data repeats the prompt at the start of each answer.
+        is_repeated = not old and answered[: len(asked)] == asked
+        conversation = answered if is_repeated else asked + answered
     elif "instruction" in values:
         further = text("input", required=False)
         parts = filter(None, [text("instruction", required=old or not further), further])
@@ -105,9 +109,10 @@ def _read_answer(values: Mapping[str, object], role: str, options: DataOptions) 
     if not isinstance(value, dict | list):
         return value
     is_chat = _is_list(values.get("prompt"))
-    if isinstance(value, list) and (any(map(_is_message, value)) or (is_chat and not value)):
+    is_message = functools.partial(_is_message, old=options.began_before_0_5)
+    if isinstance(value, list) and (any(map(is_message, value)) or (is_chat and not value)):
         return answer
-    if _is_message(value):
+    if is_message(value):
         return UnusableRecord("is a single message; put it into a list, or keep only its text")
     if not isinstance(answer, JsonValue):  # Parquet gives a record the keys of all the others.
         return UnusableRecord("is not text; store the answer as a string of JSON")
@@ -119,10 +124,10 @@ def _read_answer(values: Mapping[str, object], role: str, options: DataOptions) 
     return try_record(answer.find_text)
 
 
-def _is_message(value: object) -> bool:
+def _is_message(value: object, *, old: bool) -> bool:
     """Other data has such keys too, as in {"role": "nurse"} or {"from": 1, "value": 2}."""
     if not isinstance(value, dict):
         return False
     speaker = value.get("role") or value.get("from")
-    is_known = isinstance(speaker, str) and speaker.strip().lower() in SPEAKERS
+    is_known = isinstance(speaker, str) and is_speaker(speaker, old=old)
     return is_known or {"role", "content"} <= value.keys()

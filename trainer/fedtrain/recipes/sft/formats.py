@@ -14,7 +14,8 @@ GEMINI = "is in Gemini's format (contents and parts); convert it to messages in 
 BEDROCK = "is in Amazon Bedrock's format; convert it to messages in OpenAI's format"
 _PAIRS = (
     "is preference data (chosen and rejected, as for DPO); to learn only the chosen answers, "
-    "name their column in recipe.data.columns.completion"
+    "add each to its conversation, or if there is a column with prompts, name that of the answers "
+    "in recipe.data.columns.completion"
 )
 _RATED = (
     "is preference data (as for KTO), whose column {} marks the answer as bad; remove such "

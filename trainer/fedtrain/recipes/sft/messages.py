@@ -12,7 +12,7 @@ from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.sft.formats import BEDROCK, GEMINI, refuse_format
 
-SPEAKERS = {
+_SPEAKERS = {
     "system": "system",
     "developer": "system",
     "user": "user",
@@ -34,6 +34,7 @@ _CALLS = ("tool calls", "function call")
 _WEIGHTS = ("weight", "loss weight")
 _LEARNED_IF_TRUE = (*_WEIGHTS, "loss", "train", "training")
 _TRUE, _FALSE = ("true", "1", "1.0"), ("false", "0", "0.0")
+_PART_KEYS = {"type", "text", "value"}
 _KNOWN_KEYS = {
     *("role", "from", "content", "value", "name", "id", "tool call id", "masked", "eot"),
     *_REASONING,
@@ -129,7 +130,7 @@ def write_message(turn: Turn, write_arguments: Callable[[str], object] = str) ->
 
 
 def _read_old_turn(message: Mapping[str, object], what: str) -> Turn:
-    role = SPEAKERS.get(_read_speaker(message, what))
+    role = _SPEAKERS.get(_read_speaker(message, what))
     if role is None:
         raise UnusableRecord(f"the role of {what} is not system, user or assistant")
     if any(message.get(key) for key in (*_CALLS, *_REASONING)):
@@ -143,11 +144,10 @@ def _read_turn(message: Mapping[str, object], what: str, read_exactly: Callable[
     """`read_exactly` returns the message with its own keys and numbers, which `message` lacks."""
     _check_format(message)
     speaker = _read_speaker(message, what)
-    role = SPEAKERS.get(speaker) or _NEWER_SPEAKERS.get(speaker)
+    role = _SPEAKERS.get(speaker) or _NEWER_SPEAKERS.get(speaker)
     if role is None:
         raise UnusableRecord(f"the role of {what} is not system, user, assistant or tool")
-    unknown = (key for key, value in message.items() if key not in _KNOWN_KEYS and value)
-    turn = Turn(role, "", ignored=tuple(unknown))
+    turn = Turn(role, "", ignored=tuple(_list_unknown_keys(message)))
 
     def read(key: str) -> str:
         return read_text(message.get(key), f"the {key} of {what}", required=False)
@@ -166,6 +166,23 @@ def _read_turn(message: Mapping[str, object], what: str, read_exactly: Callable[
     learned, unclear = _read_marks(message)
     turn = replace(turn, learned=learned, ignored=(*turn.ignored, *unclear))
     return replace(turn, content=content, reasoning=reasoning, calls=calls)
+
+
+def _list_unknown_keys(message: Mapping[str, object]) -> Iterator[str]:
+    """Those of a message and of its parts. Parquet gives each the keys of all others, as None."""
+    content = message.get("content")
+    parts = (
+        [part for part in content if isinstance(part, dict)] if isinstance(content, list) else []
+    )
+    for members, known in [(message, _KNOWN_KEYS), *((part, _PART_KEYS) for part in parts)]:
+        for key, value in members.items():
+            if key not in known and not is_empty(value):
+                yield key
+
+
+def is_speaker(word: str, *, old: bool) -> bool:
+    name = word.strip().lower()
+    return name in _SPEAKERS or (not old and _NEWER_SPEAKERS.get(name) == "assistant")
 
 
 def _check_format(message: Mapping[str, object]) -> None:

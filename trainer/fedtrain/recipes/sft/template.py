@@ -140,6 +140,8 @@ class ChatTemplate:
         has_tools = any(turn.tools for turn in turns)
         if has_calls and self._call_problem:
             raise _refuse_template(self._call_problem)
+        if any(len(turn.calls) > 1 for turn in turns) and self._drops_second_call:
+            raise _refuse_template("leaves out all tool calls of a turn but the first")
         if has_tools and self._drops_tools:
             raise _refuse_template("leaves out the list of tools")
         if self._private:
@@ -172,6 +174,15 @@ class ChatTemplate:
                 break
             return None if _RESULT.content in text else "leaves out the results of tools"
         return problem
+
+    @functools.cached_property
+    def _drops_second_call(self) -> bool:
+        second = Call("made_up_call", '{"key": "MadeUpSecond"}', "MadeUpId2")
+        both = replace(_CALL, calls=(*_CALL.calls, second))
+        try:
+            return "MadeUpSecond" not in self._probe([_QUESTION, both], prompt=False)
+        except _Unfit:  # Then it rejects such records, too.
+            return False
 
     @functools.cached_property
     def _drops_tools(self) -> bool:

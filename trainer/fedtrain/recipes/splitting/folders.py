@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import math
 import shutil
 from collections import Counter
 from collections.abc import Iterator
@@ -13,9 +14,11 @@ from typing import TextIO
 from blake3 import blake3
 
 from fedtrain.contract.splitting import (
+    BYTES_PER_TOKEN,
     MAX_PARTICIPANTS,
     TEST_FILE,
     TRAIN_FILE,
+    WINDOW,
     SplitRequest,
     SplitResult,
     SplitShare,
@@ -25,7 +28,6 @@ from fedtrain.recipes.data import people
 from fedtrain.recipes.data.column_report import ColumnReport
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.counts import Counts
-from fedtrain.recipes.data.files import TEXT
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
 from fedtrain.recipes.data.values import read_text
@@ -68,10 +70,15 @@ class Splitter:
         self._names = self._columns | dict(context)
         self._report = ColumnReport(reader.columns, reader.advise, for_owner=True)
         self._remarks, self._record_bytes = Counts(request.file, 1), 0
+        self._windows = 0
 
     def split(self, notes: list[str]) -> SplitResult:
         """Write all folders, and add to `notes` what the owner should know. Raises SplitError."""
         request = self._request
+        if isinstance(self._reader, PlainTextReader) and self._is_single_text():
+            raise SplitError(
+                f"{request.file} is a single text; save a table with a text in each row"
+            )
         with self._stack:
             for _ in range(0 if request.split_by else request.participants):
                 self._add_folder(None)
@@ -92,6 +99,7 @@ class Splitter:
             context=list(self._reader.options.context),
             is_plain_text=isinstance(self._reader, PlainTextReader),
             record_bytes=self._record_bytes,
+            windows=self._windows,
             labels={label: counts[label] for label in self._reader.labels},
             multi_label=self._reader.multi_label,
             is_english=self._language.is_english,
@@ -100,6 +108,10 @@ class Splitter:
             shares=[folder.share for folder in kept],
             notes=list(dict.fromkeys(notes)),
         )
+
+    def _is_single_text(self) -> bool:
+        first = next(self._reader.list_records(Path(self._request.file), []), None)
+        return first is not None and first.location.number is None
 
     def _add_folder(self, branch: str | None) -> int:
         name = name_participant(branch or "", [folder.share.name for folder in self._folders])
@@ -191,6 +203,7 @@ class Splitter:
             folder.share.test += 1
         else:
             folder.share.train += 1
+            self._windows += math.ceil(content.size / (BYTES_PER_TOKEN * WINDOW))
             folder.labels.update(content.labels)
         self._language.add(content.text)
         self._answer_sizes[len(content.answer.encode())] += bool(content.answer)
@@ -266,8 +279,6 @@ class Splitter:
     def _explain_too_few(self, count: int) -> str:
         if not any(folder.share.train for folder in self._folders):
             return f"{self._request.file} has no usable record"
-        if isinstance(self._reader, PlainTextReader) and Path(self._request.file).suffix in TEXT:
-            return f"{self._request.file} is a single text; save a table with a text in each row"
         needed = "shared noise needs 3" if self._request.is_rehearsal else "a training needs 2"
         remedy = "check --split-by" if self._request.split_by else "add records"
         return (

@@ -16,6 +16,7 @@ from typing import Any
 from fedtrain.common import installation
 from fedtrain.common.short_process import hide_packages
 from fedtrain.contract import splitting
+from fedtrain.errors import DataError
 from fedtrain.files import hub_download
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
 from fedtrain.recipes.data.cache import split_record
@@ -23,8 +24,10 @@ from fedtrain.recipes.data.counts import WARNING
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.preview import show_record
 from fedtrain.recipes.splitting.answer import answer_request
+from fedtrain.recipes.splitting.discovery import SplitError
 
 _SAMPLE_BYTES, _SAMPLE_RECORDS = 1_000_000, 500
+_LONGEST_FILE = "longest.jsonl"
 _MEASURED_TOKENS = 8192
 """More than `choose_max_length` ever gives."""
 
@@ -35,9 +38,12 @@ class _Unavailable(Exception):
 
 def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Preview:
     """Raises DataError or ContractError if the training would fail on these records."""
-    tokenizer, config, stops = _load(request.model)
+    tokenizer, config, stops = _load(request.model, folder / "model")
     text_config, is_separate = config.get_text_config(), bool(config.is_encoder_decoder)
-    context = getattr(text_config, "max_position_embeddings", None)
+    if is_separate and request.is_plain_text:
+        raise SplitError(f"{request.model} cannot learn plain text; choose a causal --model")
+    # T5's config has no limit, but its tokenizer has the length that it was trained with.
+    context = getattr(text_config, "max_position_embeddings", None) or tokenizer.model_max_length
     options = DataOptions(
         files=(splitting.DATA_FOLDER,),
         columns=request.columns,
@@ -49,8 +55,8 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
         sample = Path(name)
         sampled = _write_sample(folder, sample, request.records)
 
-        def read(max_length: int, log: Callable[[str], None]) -> TokenDataset:
-            own = replace(options, max_length=max_length)
+        def read(max_length: int, log: Callable[[str], None], *more: str) -> TokenDataset:
+            own = replace(options, max_length=max_length, files=(*options.files, *more))
             encoder = ExampleEncoder(
                 tokenizer,
                 own,
@@ -61,7 +67,8 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
             )
             return prepare(sample, own, encoder, sample / "tokens", log=log)[0]
 
-        needed = _find_longest(read(_MEASURED_TOKENS, lambda _: None))
+        _write_longest(folder, sample / _LONGEST_FILE)
+        needed = _find_longest(read(_MEASURED_TOKENS, lambda _: None, _LONGEST_FILE))
         if not is_separate:  # A test's prompt leaves room for the longest answer.
             needed += request.max_new_tokens or 0
         limit = splitting.choose_max_length(needed, context, is_plain_text=request.is_plain_text)
@@ -79,14 +86,16 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
         )
 
 
-def _load(model: str) -> tuple[Any, Any, list[int]]:
+def _load(model: str, temporary: Path) -> tuple[Any, Any, list[int]]:
     """The tokenizer, the config, and the stop tokens as far as they are known without weights."""
-    if missing := installation.describe_missing("it", "transformers", "jinja2"):
+    if missing := installation.describe_missing("it", "transformers", "jinja2", "huggingface_hub"):
         raise _Unavailable(missing)
     from transformers import AutoConfig, AutoTokenizer, GenerationConfig
 
     try:
-        files = Path(model) if os.path.isdir(model) else hub_download.fetch_without_weights(model)
+        files = Path(model)
+        if not os.path.isdir(model):
+            files = hub_download.fetch_without_weights(model, temporary)
         options: dict[str, Any] = {"trust_remote_code": False, "local_files_only": True}
         config = AutoConfig.from_pretrained(files, **options)
         tokenizer = AutoTokenizer.from_pretrained(files, **options)
@@ -120,6 +129,15 @@ def _write_sample(folder: Path, sample: Path, records: int) -> int:
     return count
 
 
+def _write_longest(folder: Path, target: Path) -> None:
+    """Copy the record with the most bytes, for training or testing, which a sample may miss."""
+    longest = b""
+    for path in folder.glob(f"{splitting.DATA_FOLDER}/*/*.jsonl"):
+        with path.open("rb") as lines:
+            longest = max(longest, max(lines, key=len), key=len)
+    target.write_bytes(longest)
+
+
 def _find_longest(records: TokenDataset) -> int:
     rows = (row for at in range(len(records)) for row in split_record(records[at]))
     return max(max(len(row["input_ids"]), len(row["labels"])) for row in rows)
@@ -135,6 +153,9 @@ def main(folder: Path) -> int:
             return preview(splitting.PreviewRequest(**request), folder)
         except _Unavailable as cause:
             return {"unavailable": str(cause)}
+        except DataError as error:
+            problem = f"{request['model']} cannot learn these records, so choose another --model"
+            raise SplitError(f"{problem}; in the split files, {error}") from error
 
     return answer_request(folder, work)
 

@@ -213,8 +213,10 @@ class GenerationReader(Reader):
         if turns[0].tools:
             plain["tools"] = json.loads(turns[0].tools)
         said = [_join_parts(turn) for turn in turns]
+        # Many conversations open alike, so only the whole prompt of the last answer makes a copy.
+        last = max(at for at, turn in enumerate(turns) if turn.learned)
         return Content(
-            "\n".join(turn.content for turn in asked or turns),
+            "\n".join(said[:last] or said),
             plain,
             answer=said[-1],
             size=len("".join([turns[0].tools, *said]).encode()),

@@ -68,7 +68,11 @@ def add_parser(commands: parsing.Commands) -> None:
         action="store_true",
         help="teach a language model the whole of each text in --text, or in the column text",
     )
-    add("--system-prompt", metavar="TEXT", help="instruction that comes before each prompt")
+    add(
+        "--system-prompt",
+        metavar="TEXT",
+        help="instruction for the records that have no system prompt",
+    )
     splitting = parser.add_mutually_exclusive_group()
     splitting.add_argument(
         "--split-by", metavar="COLUMN", help="make a participant of each value in this column"
@@ -123,7 +127,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--epochs",
         metavar="N",
         type=parsing.parse_count,
-        help="learn each record N times, in all rounds together",
+        help="learn each record N times, in all rounds together; N is a whole number",
     )
     length.add_argument(
         "--steps",

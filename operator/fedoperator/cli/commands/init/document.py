@@ -19,7 +19,7 @@ from fedoperator.cli.commands.init.tuning import choose_lora_rate, choose_tuning
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
 from fedtrain.contract import splitting
-from fedtrain.contract.splitting import Preview, SplitResult
+from fedtrain.contract.splitting import BYTES_PER_TOKEN, Preview, SplitResult
 
 ENCODERS = {
     True: "sentence-transformers/all-MiniLM-L6-v2",
@@ -29,8 +29,6 @@ GENERATORS = {True: "HuggingFaceTB/SmolLM2-135M-Instruct", False: "Qwen/Qwen2.5-
 """The base models, by whether the data is English."""
 _WIDTHS = {GENERATORS[True]: 576, GENERATORS[False]: 896}
 """Their hidden sizes, for when their configs cannot be fetched."""
-_BYTES_PER_TOKEN = 3
-"""A token has about three bytes or more in most languages."""
 MOST_RESIDENT = 8
 """More participants take turns, because each resident one keeps about a gigabyte of memory."""
 
@@ -39,6 +37,8 @@ _COMMENTS = {
     "spec.pods": "keep workers running between rounds",
     "spec.recipe.labels": "all members of a training see this list",
     "spec.recipe.freezeBase": "train only a head",
+    "spec.recipe.epochs": "in each round",
+    "spec.recipe.maxTestRecords": "at each participant",
     "spec.recipe.maxLength": "the most tokens in a record or window",
     "spec.recipe.maxNewTokens": "the longest answer that is generated",
     "spec.recipe.data.files": f"in {splitting.DATA_FOLDER}/NAME",
@@ -75,13 +75,16 @@ def choose_model(options: argparse.Namespace, result: SplitResult) -> str:
 
 
 def choose_answer_tokens(result: SplitResult) -> int | None:
-    return None if result.is_plain_text else min(8 + result.answer_bytes // _BYTES_PER_TOKEN, 256)
+    return None if result.is_plain_text else min(8 + result.answer_bytes // BYTES_PER_TOKEN, 256)
 
 
 def count_records(result: SplitResult, preview: Preview | None) -> list[int]:
     """Each participant's training records, of which each window of a plain text is one."""
-    each = preview.records / preview.sampled if preview and result.is_plain_text else 1
-    return [round(share.train * each) for share in result.shares]
+    written = [share.train for share in result.shares]
+    if not result.is_plain_text:
+        return written
+    each = preview.records / preview.sampled if preview else result.windows / sum(written)
+    return [round(count * each) for count in written]
 
 
 def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | None) -> Choices:
@@ -120,7 +123,7 @@ def _fit_to_model(
         max_length, width = preview.max_length, preview.width
     else:
         given = result.record_bytes + len((options.system_prompt or "").encode())
-        needed = given // _BYTES_PER_TOKEN + (answer_tokens or 0) + 64  # and the template's own
+        needed = given // BYTES_PER_TOKEN + (answer_tokens or 0) + 64  # and the template's own
         max_length = splitting.choose_max_length(needed, None, is_plain_text=result.is_plain_text)
         width = _WIDTHS.get(choose_model(options, result))
     recipe: dict[str, Any] = {"maxLength": max_length}

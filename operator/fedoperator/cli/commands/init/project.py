@@ -149,8 +149,9 @@ def _preview(options: argparse.Namespace, result: SplitResult, staging: Path) ->
     if "unavailable" not in answer:
         return Preview(**answer)
     result.notes.append(
-        f"Without the model's tokenizer ({answer['unavailable']}), there is no preview, and "
-        "maxLength is an estimate."
+        f"Without the model's tokenizer ({answer['unavailable']}), there is no preview, and the "
+        "records are not checked against its chat template. The learning rate, maxLength and any "
+        "numbers of windows are estimates."
     )
     return None
 

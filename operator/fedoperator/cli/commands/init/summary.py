@@ -78,7 +78,8 @@ def _describe_length(
     shortfall = contract.describe_shortfall(seen, sum(available))
     if shortfall is None:
         epochs = f"{drawn / seen:.3g} epoch{'s' * (drawn != seen)}"
-        yield f"{line}, and learn from every record ({epochs})."
+        average = " on average" * (length["steps"] is not None)
+        yield f"{line}, and learn from every record ({epochs}{average})."
     else:
         yield f"{line}."
         yield f"warning: {shortfall}; to learn from all, add --epochs 1"

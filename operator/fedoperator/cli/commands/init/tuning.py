@@ -80,8 +80,9 @@ def _choose_length(records: Sequence[int], *, batch: int, most_steps: int) -> di
     """A round of a quarter of an epoch, unless that is too short to learn or too long for a CPU."""
     epochs, fewest_steps = 0.25, 4
     steps = epochs * statistics.mean(records) / batch
-    bounded = min(max(steps, fewest_steps), most_steps)
-    return ({"epochs": epochs} if bounded == steps else {"steps": bounded}) | {"batchSize": batch}
+    if fewest_steps <= steps <= 1.25 * most_steps:  # A few more steps are worth a whole epoch.
+        return {"epochs": epochs, "batchSize": batch}
+    return {"steps": fewest_steps if steps < fewest_steps else most_steps, "batchSize": batch}
 
 
 def _tune_shared_noise(recipe: str) -> dict[str, Any]:
