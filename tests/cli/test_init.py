@@ -477,8 +477,8 @@ def test_the_longest_record_decides_the_length_even_if_the_sample_misses_it(init
 
 
 def test_offline_the_windows_are_estimated(init):
-    printed = init(write_lines({"text": f"{n} " + "word " * 20_000} for n in range(45)))
-    assert "warning: all rounds together train on 960 of 1,188 records" in printed
+    printed = init(write_lines({"text": f"{n} " + "word " * 20_000} for n in range(60)))
+    assert "warning: all rounds together train on 960 of 1,584 records" in printed
 
 
 def test_conversations_that_open_alike_are_dealt_out(init):

@@ -25,6 +25,8 @@ def format_progress(task: TaskActivity, now: datetime) -> str:
 
 
 def format_steps(task: TaskActivity) -> str:
+    if task.stage == Stage.READING and task.step is not None and task.total:
+        return f"{100 * task.step // task.total}%"  # of records, or of the pieces of a corpus
     steps = "/".join(str(n) for n in (task.step, task.total) if n is not None)
     return steps and f"{'step' if task.stage == Stage.TRAINING else 'record'} {steps}"
 

@@ -2,6 +2,7 @@
 
 import os
 import resource
+from pathlib import Path
 
 _MACOS_OPEN_FILES = 10240  # OPEN_MAX in <sys/syslimits.h>
 
@@ -11,6 +12,15 @@ def count_cpus() -> int:
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
+
+
+def count_usable_cpus() -> int:
+    """Like `count_cpus`, but at most what the container's CPU limit allows."""
+    try:
+        quota, period = Path("/sys/fs/cgroup/cpu.max").read_text().split()
+        return max(1, min(count_cpus(), int(quota) // int(period)))
+    except (OSError, ValueError):  # There is no such cgroup, or its quota is "max".
+        return count_cpus()
 
 
 def raise_file_limit() -> None:

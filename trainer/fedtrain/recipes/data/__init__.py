@@ -1,8 +1,10 @@
 """Turns a participant's files into tokens and labels, without torch or Transformers.
 
 `files` finds the files and picks a reader, a recipe's `Encoder` turns each record into tokens, and
-`cache` stores the result. No message or log line of this package contains anything that was read
-from a file, because logs leave the hospital, unless `DataOptions.for_owner` says that it does not.
+`cache` stores the result. `pieces` shares that work among processes.
+
+No message or log line of this package contains anything that was read from a file, because logs
+leave the hospital, unless `DataOptions.for_owner` says that it does not.
 
 With `DataOptions.private`, each record is read on its own: no record fails a file, or decides how
 another is read. docs/reference/data.md lists where a format makes that impossible.

@@ -2,26 +2,31 @@
 
 For each split, `NAME.values` has the `FIELDS` of one record after another (int32), and `NAME.ends`
 the position at which each field ends (int64). `NAME.patients` has the number of each record's
-person (int64), which says nothing about the person's id.
+person (int64), which says nothing about the person's id. A large corpus has many such pieces.
 """
 
+import bisect
 import contextlib
 import fcntl
+import functools
 import itertools
 import os
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from fedtrain.errors import TryAgain
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
 from fedtrain.recipes.data.encoding import Encoded
+from fedtrain.recipes.data.people import UNKNOWN
 
 FIELDS = ("input_ids", "labels", "lengths", "extra")
+_OPEN_PIECES = 64
 PARTS = (".values", ".ends", ".patients")
 
 Append = Callable[[Encoded, int], None]
@@ -34,6 +39,9 @@ class TokenDataset:
     A record of several rows has them one after another, and their `lengths`. `extra` is there if
     the recipe stored any.
     """
+
+    longest: tuple[int, int] | None = None
+    """The most ids and the most labels in any row, if whoever wrote the records has noted them."""
 
     def __init__(self, stem: Path) -> None:
         self.stem = stem
@@ -60,6 +68,34 @@ class TokenDataset:
     def __reduce__(self) -> tuple[Any, ...]:
         """Give a data loader's workers the path, not a copy of the tokens."""
         return TokenDataset, (self.stem,)
+
+
+class PiecedDataset(TokenDataset):
+    """The records of several pieces, whose people are not known. `counts` has their numbers."""
+
+    def __init__(self, stems: Sequence[Path], counts: Sequence[int]) -> None:
+        self._stems, self._counts = stems, counts
+        self._starts = [0, *itertools.accumulate(counts)]
+        # Each mapping keeps a file open, and a corpus may have thousands of pieces.
+        self._open_piece = functools.lru_cache(_OPEN_PIECES)(TokenDataset)
+
+    def list_patients(self) -> NDArray[np.int64]:
+        return np.broadcast_to(np.int64(UNKNOWN), len(self))
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    def __getitem__(self, index: int) -> dict[str, list[int]]:
+        index = range(len(self))[index]
+        at = bisect.bisect(self._starts, index) - 1
+        try:
+            return self._open_piece(self._stems[at])[index - self._starts[at]]
+        except FileNotFoundError as error:
+            message = "the token cache was replaced, because the data files have changed"
+            raise TryAgain("StateUnreadable", message) from error
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return PiecedDataset, (self._stems, self._counts)
 
 
 def split_record(record: Mapping[str, Any]) -> list[Mapping[str, Any]]:
@@ -97,27 +133,24 @@ def write_tokens(stem: Path) -> Iterator[Append]:
 
 
 @contextlib.contextmanager
-def open_entry(cache_dir: Path, key: str, build: Callable[[Path], None]) -> Iterator[Path]:
-    """Yield the folder `cache_dir/key`, which `build` fills once, however many processes ask.
+def open_entries(cache_dir: Path, name_entries: Callable[[], list[str]]) -> Iterator[list[Path]]:
+    """Yield the folders of `cache_dir` that `name_entries` names, which nobody removes meanwhile.
 
-    Building removes all other entries, so that records which were deleted from the data
-    do not live on as tokens.
+    All other entries are removed, so that records which were deleted from the data do not live on
+    as tokens. Several processes may be inside at once, but only one in `name_entries`.
     """
     make_folder(cache_dir)
-    with (cache_dir / "lock").open("a") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        entry = cache_dir / key
-        if not entry.is_dir():
-            _remove_entries(cache_dir)
-            partial = cache_dir / "partial"
-            partial.mkdir(mode=0o770)
-            try:
-                build(partial)
-            except BaseException:
-                shutil.rmtree(partial)
-                raise
-            partial.rename(entry)
-        yield entry
+    with (cache_dir / "lock").open("a+") as in_use:
+        with (cache_dir / "naming.lock").open("a") as naming:
+            fcntl.flock(naming, fcntl.LOCK_EX)
+            keys = name_entries()
+            if _list_others(cache_dir, keys):
+                fcntl.flock(in_use, fcntl.LOCK_EX)
+                _remove_entries(cache_dir, keys)
+            fcntl.flock(in_use, fcntl.LOCK_SH)
+            for key in keys:
+                (cache_dir / key).mkdir(mode=0o770, exist_ok=True)
+        yield [cache_dir / key for key in keys]
 
 
 def remove_shared_caches(scratch: Path) -> None:
@@ -137,8 +170,13 @@ def remove_shared_caches(scratch: Path) -> None:
             log(f"cannot empty an old token cache ({error.strerror}); delete {scratch}/tokens")
 
 
-def _remove_entries(cache_dir: Path) -> None:
-    for old in list(cache_dir.iterdir()):
-        if old.is_dir():
-            # The rename comes first, so that a half-deleted entry is never taken as whole.
-            shutil.rmtree(old.rename(old.with_suffix(".old")))
+def _list_others(cache_dir: Path, kept: Sequence[str]) -> list[Path]:
+    names = set(kept)
+    return [path for path in cache_dir.iterdir() if path.name not in names and path.is_dir()]
+
+
+def _remove_entries(cache_dir: Path, kept: Sequence[str] = ()) -> None:
+    # Leftovers go first, because the rename below needs their names.
+    for old in sorted(_list_others(cache_dir, kept), key=lambda path: path.suffix != ".old"):
+        # The rename comes first, so that a half-deleted entry is never taken as whole.
+        shutil.rmtree(old.rename(old.with_suffix(".old")))

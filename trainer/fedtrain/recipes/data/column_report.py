@@ -6,7 +6,7 @@ owner of the data gets all names.
 """
 
 import re
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from fedtrain.recipes.data.columns import Columns, normalize_name
@@ -42,7 +42,7 @@ Advise = Callable[[Sequence[str], Sequence[str]], Iterator[str]]
 
 
 @dataclass
-class _Shape:
+class ShapeColumns:
     """What the records had that were read in one shape."""
 
     used: set[str] = field(default_factory=set)  # roles
@@ -54,7 +54,7 @@ class ColumnReport:
 
     def __init__(self, columns: Columns, advise: Advise, *, for_owner: bool) -> None:
         self._columns, self._advise, self._for_owner = columns, advise, for_owner
-        self._shapes: dict[tuple[str, ...], _Shape] = {}
+        self.shapes: dict[tuple[str, ...], ShapeColumns] = {}
         self._last: object = None
 
     def add(self, record: Record) -> None:
@@ -64,7 +64,7 @@ class ColumnReport:
         if (roles, record.names) == self._last:
             return
         self._last = roles, record.names
-        shape = self._shapes.setdefault(roles, _Shape())
+        shape = self.shapes.setdefault(roles, ShapeColumns())
         wanted = {role: normalize_name(self._columns.name(role)) for role in roles}
         present = {normalize_name(name): name for name in record.names}
         shape.used.update(role for role, name in wanted.items() if name in present)
@@ -74,9 +74,18 @@ class ColumnReport:
             ):
                 shape.unused.setdefault(folded[:MAX_NAME_LENGTH], name.strip()[:MAX_NAME_LENGTH])
 
+    def merge(self, later: Mapping[tuple[str, ...], ShapeColumns]) -> None:
+        """Add the `shapes` of another report."""
+        for roles, found in later.items():
+            shape = self.shapes.setdefault(roles, ShapeColumns())
+            shape.used |= found.used
+            for folded, name in found.unused.items():
+                if len(shape.unused) < MAX_NAMES or folded in WELL_KNOWN_NAMES:
+                    shape.unused.setdefault(folded, name)
+
     def describe(self) -> Iterator[str]:
         """Yield a line for each shape, followed by the recipe's advice on it."""
-        for roles, shape in self._shapes.items():
+        for roles, shape in self.shapes.items():
             used = [role for role in roles if role in shape.used]
             if not used:
                 yield f"records without columns are read as {' and '.join(roles)}"
@@ -92,7 +101,7 @@ class ColumnReport:
         """For the owner only: name the columns that may identify records without a person."""
         names = {
             folded: quote_name(name)
-            for roles, shape in self._shapes.items()
+            for roles, shape in self.shapes.items()
             for folded, name in shape.unused.items()
             if "patient" not in roles and PERSON_ID.fullmatch(folded)
         }
@@ -102,7 +111,7 @@ class ColumnReport:
                 f"in recipe.data.columns.patient, or at a site with --person-column {name}"
             )
 
-    def _list_unused(self, shape: _Shape) -> str:
+    def _list_unused(self, shape: ShapeColumns) -> str:
         if self._for_owner:
             shown = [quote_name(name) for name in list(shape.unused.values())[:MAX_SHOWN]]
         else:

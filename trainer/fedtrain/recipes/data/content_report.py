@@ -26,7 +26,7 @@ class ContentReport:
 
     def __init__(self, source: str, encoder: Encoder) -> None:
         self._source, self._encoder = source, encoder
-        self._tokens = self._unknown = 0
+        self.tokens = self.unknown = 0
         self._used, self._skipped = Counter[int](), set[int]()
         self._has_labels: dict[str, bool] = {}  # by file
         self._texts = array.array("Q", [0]) * (_TEXT_SLOTS if encoder.label_names else 0)
@@ -35,8 +35,8 @@ class ContentReport:
     def add(self, record: Encoded, location: Location) -> None:
         if (unknown := self._encoder.unknown_token) is not None:
             for ids in (row.ids for row in record.rows):
-                self._tokens += len(ids)
-                self._unknown += list(ids).count(unknown)
+                self.tokens += len(ids)
+                self.unknown += list(ids).count(unknown)
         if self._encoder.label_names:
             self._used.update(record.labels)
             if record.labels or location.file not in self._has_labels:
@@ -67,21 +67,11 @@ class ContentReport:
             if not self._used[at] and (at in self._skipped or name in misspelled)
         ]
 
-    def describe(self) -> Iterator[str]:
+    def describe_labels(self) -> Iterator[str]:
         source, encoder = self._source, self._encoder
         if encoder.label_names:
             what = "entities by kind" if encoder.has_entities else "records by label"
             yield f"{source}: {what}: {self._list_counts()}"
-        if self._tokens:
-            share = self._unknown / self._tokens
-            line = f"{source}: the tokenizer does not know {share:.1%} of the tokens"
-            if share > MAX_UNKNOWN_SHARE:
-                example = f", such as {MULTILINGUAL_MODEL}" if encoder.label_names else ""
-                line = (
-                    f"warning: {line}, and the model cannot tell unknown tokens apart; use a "
-                    f"model.base that knows your language{example}"
-                )
-            yield line
         if self._conflicts:
             records = "1 record has" if self._conflicts == 1 else f"{self._conflicts} records have"
             yield (
@@ -116,6 +106,20 @@ class ContentReport:
         if len(shown) > _MAX_LABELS:
             shown[_MAX_LABELS // 2 : -_MAX_LABELS // 2] = [f"{len(shown) - _MAX_LABELS} more"]
         return ", ".join(shown)
+
+
+def describe_unknown(source: str, unknown: int, tokens: int, encoder: Encoder) -> Iterator[str]:
+    """The line about the `unknown` ones among the `tokens` that `ContentReport`s have counted."""
+    if tokens:
+        share = unknown / tokens
+        line = f"{source}: the tokenizer does not know {share:.1%} of the tokens"
+        if share > MAX_UNKNOWN_SHARE:
+            example = f", such as {MULTILINGUAL_MODEL}" if encoder.label_names else ""
+            line = (
+                f"warning: {line}, and the model cannot tell unknown tokens apart; use a "
+                f"model.base that knows your language{example}"
+            )
+        yield line
 
 
 def join_first(names: Sequence[str]) -> str:

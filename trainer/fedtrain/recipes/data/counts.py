@@ -54,6 +54,13 @@ class Counts:
             self.windowed += 1
             self.windows += len(record.rows)
 
+    def merge(self, later: "Counts") -> None:
+        """Add the counts of the records that come after these."""
+        for name, value in vars(later).items():
+            if name not in ("source", "files", "first"):
+                setattr(self, name, getattr(self, name) + value)
+        self.first = later.first | self.first
+
     def skip(self, location: Location, problem: UnusableRecord) -> None:
         kind = POSITION.sub("", str(problem))
         self.skipped[kind] += 1

@@ -2,12 +2,14 @@
 
 import codecs
 import functools
+import io
 import re
 from pathlib import Path
 from typing import Any, TextIO
 
 from fedtrain.contract import TEXT_ENCODINGS, normalize_encoding
 from fedtrain.recipes.data.code_pages import NOT_ASCII, name_code_page
+from fedtrain.recipes.data.compression import open_bytes
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, Location, unreadable_error
 
 WINDOWS = "cp1252"
@@ -43,7 +45,7 @@ def open_text(path: Path, encoding: str, *, private: bool) -> TextIO:
     errors = "surrogateescape"
     if encoding.startswith(("utf-16", "utf-32")):
         errors = "fedtrain.mark" if private else "surrogatepass"
-    return path.open(encoding="utf-8" if encoding == BY_VALUE else encoding, errors=errors)
+    return io.TextIOWrapper(open_bytes(path), "utf-8" if encoding == BY_VALUE else encoding, errors)
 
 
 def choose_encoding(
@@ -116,7 +118,7 @@ def describe_recognized(path: Path, encoding: str) -> str:
 def _sample_words(path: Path) -> set[bytes]:
     """The first different words with bytes outside ASCII, or none after a byte order mark."""
     words, size = set[bytes](), 0
-    with path.open("rb") as file:
+    with open_bytes(path) as file:
         if file.peek(4).startswith(tuple(mark for mark, _ in BYTE_ORDER_MARKS)):
             return words
         while size < 4 * BLOCK and (block := file.read(BLOCK) + file.readline(BLOCK)):
@@ -143,7 +145,7 @@ def _check_stated(path: Path, name: str) -> tuple[str, str | None]:
 
 def _read_mark(path: Path, location: Location) -> str | None:
     """The encoding of the byte order mark, if there is one; raises if the file is not text."""
-    with path.open("rb") as file:
+    with open_bytes(path) as file:
         start = file.read(8)
     if start.startswith((b"PK\x03\x04", b"PAR1\x15", b"\xd0\xcf\x11\xe0", b"\x1f\x8b", b"%PDF-")):
         raise unreadable_error(
@@ -160,7 +162,7 @@ def _detect_encoding(path: Path, location: Location, likely: str | None, *, priv
     Raises:
         DataError: The encoding is none of these; the message names the `likely` one.
     """
-    with path.open("rb") as file:
+    with open_bytes(path) as file:
         start = file.read(4 if private else 4096)
     even, odd = start[::2].count(0), start[1::2].count(0)
     if max(even, odd) > len(start) / 8:

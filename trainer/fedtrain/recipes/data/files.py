@@ -1,14 +1,15 @@
 """Finds the files that patterns name, and reads each in the format of its extension."""
 
 import os
-from collections.abc import Iterable, Iterator
-from pathlib import Path, PurePosixPath
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path, PurePath, PurePosixPath
 
 from fedtrain.contract import TEXT_ENCODINGS
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import csv_files, json_files, parquet_excel
 from fedtrain.recipes.data.code_pages import CODE_PAGES
 from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.compression import COMPRESSIONS, get_format, is_compressed
 from fedtrain.recipes.data.decoding import (
     BY_VALUE,
     choose_encoding,
@@ -27,9 +28,11 @@ from fedtrain.recipes.data.record_types import (
 JSON = (".jsonl", ".ndjson", ".json")
 DELIMITED = (".csv", ".tsv")
 TEXT = (".txt", ".md")
-LIBRARIES = {".parquet": ("pyarrow",), ".xlsx": ("openpyxl",)}
+_COMPRESSIBLE = (*JSON, *DELIMITED, *TEXT)
+_BINARY = {".parquet": ("pyarrow",), ".xlsx": ("openpyxl",)}
+LIBRARIES = _BINARY | COMPRESSIONS
 """The formats that the standard library cannot read, and the modules that they need."""
-EXTENSIONS = (*JSON, *DELIMITED, *LIBRARIES, *TEXT)
+EXTENSIONS = (*JSON, *DELIMITED, *_BINARY, *TEXT)
 IGNORED_NAMES = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
 
 
@@ -68,12 +71,19 @@ def find_files(
         if name.lower().endswith(".ann"):
             cause = "brat's format is not read; convert it to JSON Lines with text and spans"
             raise unreadable_error(Location(name), cause)
-        if PurePosixPath(name).suffix.lower() not in known:
-            formats = ", ".join(known)
-            raise unreadable_error(
-                Location(name), f"the format is not one of {formats}; narrow {field}"
-            )
+        if problem := check_format(PurePosixPath(name), known):
+            raise unreadable_error(Location(name), f"{problem}; narrow {field}")
     return sorted(names)
+
+
+def check_format(path: PurePath, known: Sequence[str]) -> str | None:
+    """Why a file's extension is none of the `known` ones, or None if it is one."""
+    if not is_compressed(path):
+        is_known = path.suffix.lower() in known
+        return None if is_known else f"the format is not one of {', '.join(known)}"
+    if get_format(path) in _COMPRESSIBLE:
+        return None
+    return f"a compressed file needs one of {', '.join(_COMPRESSIBLE)} before {path.suffix}"
 
 
 def _is_ignored(name: str) -> bool:
@@ -105,7 +115,7 @@ def read_file(
     The last three arguments are those of `DataOptions`.
     """
     path, location = folder / name, Location(name)
-    extension = path.suffix.lower()
+    extension = get_format(path)
     if extension == ".parquet":
         yield from parquet_excel.read_parquet(path, columns, location)
         return
@@ -160,7 +170,7 @@ def _read_text_file(
     *,
     private: bool,
 ) -> Iterator[Record]:
-    extension = path.suffix.lower()
+    extension = get_format(path)
     if extension in JSON:
         yield from json_files.read_json(path, encoding, columns, location, private=private)
     elif extension in DELIMITED or _is_table(path, encoding, columns, private=private):

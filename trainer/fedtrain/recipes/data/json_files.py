@@ -11,6 +11,7 @@ from typing import Any, TextIO
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import json_layout
 from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.decoding import BLOCK, decode_value, open_text, read_line
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
@@ -129,7 +130,7 @@ def read_json(
         return isinstance(value, dict) and bool(columns.match_keys(columns.flatten(value)))
 
     with open_text(path, encoding, private=private) as file:
-        is_document = path.suffix.lower() == ".json" or DOCUMENT.match(file.read(BLOCK))
+        is_document = get_format(path) == ".json" or DOCUMENT.match(file.read(BLOCK))
     with open_text(path, encoding, private=private) as file:
         if is_document:
             document = _Document(file, location, has_columns, columns.max_characters)

@@ -3,7 +3,7 @@
 import contextlib
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,14 +12,17 @@ from blake3 import blake3
 
 from fedtrain.errors import DataError, FedtrainError, from_exit_code
 from fedtrain.log import log
-from fedtrain.recipes.data.cache import TokenDataset, open_entry
-from fedtrain.recipes.data.decoding import BLOCK
+from fedtrain.recipes.data.cache import PiecedDataset, TokenDataset, open_entries
 from fedtrain.recipes.data.encoding import Encoder
+from fedtrain.recipes.data.file_digests import hash_files
 from fedtrain.recipes.data.files import find_files
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
+from fedtrain.recipes.data.pieces import PIECE_BYTES, Corpus, group_files
 from fedtrain.recipes.data.record_types import Location, unreadable_error
-from fedtrain.recipes.data.tokenizing import FILES, TEST_FILES, Log, TokenizePass
+from fedtrain.recipes.data.tally import Log, Report, Tally
+from fedtrain.recipes.data.tokenizing import FILES, TEST_FILES, TokenizePass
+from fedtrain.supervisor.progress import tracker
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,10 +58,11 @@ def prepare_splits(
     *,
     log: Log = log,
     tell_owner: Log = lambda _: None,
+    workers: int | None = None,
 ) -> tuple[Split | None, Split | None]:
     """Return the splits for training and for testing, each None if `options` do not ask for it.
 
-    Several processes may call it at once: one tokenizes, and the others wait for its result.
+    Several processes may call it at once, and then share the work on a large corpus.
 
     Args:
         folder: The participant's data folder.
@@ -70,6 +74,7 @@ def prepare_splits(
             labels.
         tell_owner: Gets the lines that quote the files, and the details of an error. With
             `options.for_owner`, they go to `log` instead.
+        workers: The most processes that this one may use; by default, its share of the cores.
 
     Raises:
         ContractError: The tokenizer or its chat template does not work.
@@ -77,7 +82,7 @@ def prepare_splits(
     """
     try:
         tell_owner = log if options.for_owner else tell_owner
-        return _prepare(folder, options, encoder, cache, log, tell_owner)
+        return _prepare(folder, options, encoder, cache, log, tell_owner, workers)
     except FedtrainError as error:
         # A parser's exception holds the text that it failed on, and `from None` only hides it.
         # Raised outside of this block, the copy has no context.
@@ -86,7 +91,13 @@ def prepare_splits(
 
 
 def _prepare(
-    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, log: Log, tell_owner: Log
+    folder: Path,
+    options: DataOptions,
+    encoder: Encoder,
+    cache: Path,
+    log: Log,
+    tell_owner: Log,
+    workers: int | None,
 ) -> tuple[Split | None, Split | None]:
     if options.private:
         encoder.rehearse()
@@ -98,20 +109,31 @@ def _prepare(
         files = [name for name in files if (folder / name).resolve() not in tested]
     if options.files and not files:
         raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
-    settings, lines, quotes = tokenizing.describe(), list[str](), list[str]()
+    settings = blake3(tokenizing.describe().encode()).hexdigest()
+    lines, quotes = list[str](), list[str]()
 
     def load(source: str, names: Sequence[str]) -> tuple[Split, Split]:
-        def build(entry: Path) -> None:
-            result = tokenizing.write(entry, source, names, tell_owner)
-            (entry / "log.json").write_text(json.dumps(result))
-
+        home = cache / source.rpartition(".")[2]
         with _reading(folder):
-            key = _hash_files(folder, names, settings)
-        with open_entry(cache / source.rpartition(".")[2], key, build) as entry:
-            skipped, logged, quoted = json.loads((entry / "log.json").read_text())
+            groups = group_files(folder, names, is_single=tokenizing.needs_single_pass)
+
+        def name_entries() -> list[str]:
+            with _reading(folder):
+                digests = hash_files(folder, names, home / "digests.json")
+            return [_name_entry(settings, group.names, digests) for group in groups]
+
+        report = Report(source, len(names), options, encoder, tokenizing.columns)
+        with open_entries(home, name_entries) as entries:
+            corpus = Corpus(tokenizing, source, groups, entries)
+            corpus.tokenize(tracker.report, workers)
+            pieces = {}
+            for piece, tally in corpus.list_pieces():
+                report.add(tally)
+                pieces[piece] = tally.stored
+            logged, quoted = report.conclude(corpus.list_notes(), tell_owner)
             lines.extend(logged)
             quotes.extend(quoted)
-            kept, held = (Split(TokenDataset(entry / name), skipped) for name in ("kept", "held"))
+            kept, held = (_open_split(pieces, name, report.total) for name in ("kept", "held"))
         return kept, held
 
     training, held = load(FILES, files) if files else (None, None)
@@ -139,12 +161,16 @@ def _reading(folder: Path) -> Iterator[None]:
         raise unreadable_error(Location(name), f"cannot be read ({error.strerror})") from None
 
 
-def _hash_files(folder: Path, names: Sequence[str], settings: str) -> str:
-    """Hash names and contents, since copying tools can keep the size and time of a changed file."""
-    digest = blake3(settings.encode())
-    for name in names:
-        with (folder / name).open("rb") as file:
-            while block := file.read(BLOCK):
-                digest.update(block)
-            digest.update(json.dumps([name, file.tell()]).encode())
-    return digest.hexdigest(16)
+def _name_entry(settings: str, names: Sequence[str], digests: Mapping[str, str]) -> str:
+    files = [(name, digests[name]) for name in names]
+    return blake3(json.dumps([settings, PIECE_BYTES, files]).encode()).hexdigest(16)
+
+
+def _open_split(pieces: Mapping[Path, Mapping[str, int]], name: str, total: Tally) -> Split:
+    stems = [piece / name for piece in pieces]
+    if len(stems) == 1:
+        records = TokenDataset(stems[0])
+    else:
+        records = PiecedDataset(stems, [stored[name] for stored in pieces.values()])
+    records.longest = total.longest if name == "kept" else None
+    return Split(records, total.counts.skipped.total())

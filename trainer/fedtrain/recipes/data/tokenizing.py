@@ -1,7 +1,7 @@
-"""One pass over a group of files, which writes the tokens and the person of each usable record."""
+"""Reads the records of files, and writes the tokens and the person of each usable one."""
 
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,12 +27,10 @@ from fedtrain.recipes.data.record_types import (
     UnusableRecord,
     try_record,
 )
+from fedtrain.recipes.data.tally import Tally
 from fedtrain.recipes.data.values import join_context, read_text
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
-MAX_NOTES = 10
-
-Log = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +43,7 @@ class _Encoded:
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, encoder: Encoder) -> None:
         self._folder, self._options, self._encoder = folder, options, encoder
-        self._columns = Columns(
+        self.columns = Columns(
             options.columns,
             encoder.shapes,
             encoder.flatten,
@@ -59,79 +57,72 @@ class TokenizePass:
         chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
         return json.dumps([VERSION, chosen, self._encoder.describe()], sort_keys=True)
 
-    def write(
-        self, entry: Path, source: str, names: Sequence[str], tell_owner: Log
-    ) -> tuple[int, list[str], list[str]]:
-        """Write the splits `kept` and `held` into `entry`.
+    @property
+    def needs_single_pass(self) -> bool:
+        """Whether people are numbered or labels are compared, across all records."""
+        options = self._options
+        has_people = options.one_record_per_patient or "patient" in options.columns
+        return has_people or options.private or bool(self._encoder.label_names)
 
-        Returns the number of skipped records, the lines for the log, and those that only the owner
-        of the data may see. Before an error about the records, `tell_owner` gets its details.
-        `source` is the field that matched the files `names`.
+    def read(self, names: Sequence[str], notes: list[str]) -> Iterator[tuple[str, Record]]:
+        """Each record with the name of its file. `notes` gets what the log should say of those."""
+        for name in names:
+            for record in self._read(name, notes):
+                yield name, record
+
+    def write(
+        self, piece: Path, source: str, names: Sequence[str], records: Iterable[tuple[str, Record]]
+    ) -> Tally:
+        """Write `records` of the files `names` to the splits `kept` and `held` in `piece`.
+
+        `source` is the field that matched these files.
         """
-        options, counts, notes = self._options, Counts(source, len(names)), list[str]()
-        known, unknown, quoting = people.People(names), UnknownLabels(), Counts(source, len(names))
-        report = ColumnReport(self._columns, self._encoder.advise, for_owner=options.for_owner)
-        contents, only_left_out = ContentReport(source, self._encoder), dict[str, bool]()
-        with write_tokens(entry / "kept") as keep, write_tokens(entry / "held") as hold_out:
-            for name in names:
-                for record in self._read(name, notes):
-                    report.add(record)
-                    found = self._try_to_encode(record)
-                    is_left_out = isinstance(found, LeftOut)
-                    only_left_out[name] = is_left_out and only_left_out.get(name, True)
-                    if isinstance(found, UnusableRecord):
-                        counts.skip(record.location, found)
-                        unknown.add(found)
-                        if not is_left_out and not isinstance(record.values, UnusableRecord):
-                            try_record(contents.add_skipped, record.values)
-                        continue
-                    person = people.UNKNOWN
-                    if found.person is not None:
-                        person = known.number_by_id(found.person)
-                    elif record.document is not None:
-                        person = known.number_by_document(record.document, name)
-                    elif options.one_record_per_patient:
-                        person = known.number_by_content(
-                            found.record.content, name, record.location.file
-                        )
-                    # All windows of a text have its person, and are on its side of the split.
-                    for window in found.record.list_windows():
-                        (hold_out if found.is_held_out else keep)(window, person)
-                    contents.add(found.record, record.location)
-                    counts.add(found.record)
-                    if len(quoting.remarks) < MAX_NAMES:
-                        quoting.remark(record.location, found.record.owner_remarks)
-                    counts.remark(record.location, found.record.remarks)
-                    if found.is_held_out or source == TEST_FILES:
-                        counts.remark(record.location, found.record.test_remarks)
-                    counts.held_out += found.is_held_out
+        tally = Tally(counts=Counts(source, len(names)), quoting=Counts(source, len(names)))
+        known, unknown = people.People(names), UnknownLabels()
+        report = ColumnReport(self.columns, self._encoder.advise, for_owner=self._options.for_owner)
+        contents = ContentReport(source, self._encoder)
+        with write_tokens(piece / "kept") as keep, write_tokens(piece / "held") as hold_out:
+            for name, record in records:
+                report.add(record)
+                found = self._try_to_encode(record)
+                is_left_out = isinstance(found, LeftOut)
+                tally.only_left_out[name] = is_left_out and tally.only_left_out.get(name, True)
+                if isinstance(found, UnusableRecord):
+                    tally.counts.skip(record.location, found)
+                    unknown.add(found)
+                    if not is_left_out and not isinstance(record.values, UnusableRecord):
+                        try_record(contents.add_skipped, record.values)
+                    continue
+                # All windows of a text have its person, and are on its side of the split.
+                person = self._number_person(known, found, name, record)
+                for window in found.record.list_windows():
+                    (hold_out if found.is_held_out else keep)(window, person)
+                    tally.stored["held" if found.is_held_out else "kept"] += 1
+                contents.add(found.record, record.location)
+                _count(tally, found, record.location, is_test=source == TEST_FILES)
+        tally.shapes = report.shapes
+        tally.tokens, tally.unknown_tokens = contents.tokens, contents.unknown
         lost = contents.list_lost(unknown.guess_meanings(self._encoder.label_names))
-        empty = [name for name, is_empty in only_left_out.items() if is_empty]
-        losses = [f"{source}: {loss}" for loss in _find_losses(unknown, lost, empty)]
-        quotes = [*unknown.describe(), *quoting.list_causes(quoting.remarks)[:MAX_NOTES]]
+        quotes = list(unknown.describe())
         if lost:
             quotes.append(f"warning: {source}: only skipped records have {join_first(lost)}")
-        lines = [*counts.describe(options.max_length), *report.describe(), *contents.describe()]
-        if not options.private:  # With a budget, one record would decide whether the task fails.
-            try:
-                counts.check()
-                if losses and not options.began_before_0_4:
-                    raise DataError("UnusableRecords", losses[0])
-            except DataError:
-                for line in [*lines, *quotes]:
-                    tell_owner(line)
-                raise
-        lines += [*(f"warning: {loss}" for loss in losses), *notes[:MAX_NOTES]]
-        if len(notes) > MAX_NOTES:
-            lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
-        if options.for_owner and options.counts_without_ids:
-            lines += report.warn_of_unused_ids()
-        if options.hold_out and not counts.held_out:
-            lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
-        return counts.skipped.total(), lines, quotes
+        tally.label_lines, tally.label_quotes = list(contents.describe_labels()), quotes
+        tally.label_losses = list(_find_losses(unknown, lost))
+        return tally
+
+    def _number_person(
+        self, known: people.People, found: _Encoded, name: str, record: Record
+    ) -> int:
+        if found.person is not None:
+            return known.number_by_id(found.person)
+        if record.document is not None:
+            return known.number_by_document(record.document, name)
+        if self._options.one_record_per_patient:
+            return known.number_by_content(found.record.content, name, record.location.file)
+        return people.UNKNOWN
 
     def _read(self, name: str, notes: list[str]) -> Iterator[Record]:
-        folder, columns = self._folder, self._columns
+        folder, columns = self._folder, self.columns
         own = self._encoder.read_file(folder / name, columns, Location(name), notes)
         return own or read_file(
             folder,
@@ -159,14 +150,14 @@ class TokenizePass:
             return problem
 
     def _encode(self, values: Mapping[str, object], document: Document | None) -> _Encoded:
-        record = self._encoder.encode(join_context(values, self._columns), self._columns)
+        record = self._encoder.encode(join_context(values, self.columns), self.columns)
         person, share = self._read_person(values), self._options.hold_out
         key = record.key if document is None else document.digest
         return _Encoded(record, person, bool(share) and is_held_out(key, person, share))
 
     def _read_person(self, values: Mapping[str, object]) -> str | None:
         """Return the id in the named column or else in `patient`, or None without such a column."""
-        options, column = self._options, f"column {self._columns.name('patient')}"
+        options, column = self._options, f"column {self.columns.name('patient')}"
         if "patient" not in values:
             return None
         if not (options.private or options.hold_out or "patient" in options.columns):
@@ -179,16 +170,28 @@ class TokenizePass:
         return person
 
 
-def _find_losses(
-    unknown: UnknownLabels, lost: Sequence[str], empty: Sequence[str]
-) -> Iterator[str]:
-    """Why the skipped records are not random damage, however few they are.
+def _count(tally: Tally, found: _Encoded, location: Location, *, is_test: bool) -> None:
+    record, counts = found.record, tally.counts
+    counts.add(record)
+    counts.held_out += found.is_held_out
+    counts.remark(location, record.remarks)
+    if found.is_held_out or is_test:
+        counts.remark(location, record.test_remarks)
+    if len(tally.quoting.remarks) < MAX_NAMES:
+        tally.quoting.remark(location, record.owner_remarks)
+    ids, labels = tally.longest
+    for row in () if found.is_held_out else record.rows:
+        ids, labels = max(ids, len(row.ids)), max(labels, len(row.labels))
+    tally.longest = ids, labels
+
+
+def _find_losses(unknown: UnknownLabels, lost: Sequence[str]) -> Iterator[str]:
+    """Why the records that were skipped for their labels are not random damage.
 
     These become errors, which reach the coordinator, so they name no label.
 
     Args:
         lost: The labels that only skipped records have.
-        empty: The files of which all records were left out.
     """
     if repeated := unknown.count_repeated():
         yield (
@@ -198,5 +201,3 @@ def _find_losses(
     if lost:
         labels = "1 label" if len(lost) == 1 else f"{len(lost)} labels"
         yield f"skipping leaves {labels} without any record; correct or remove the skipped records"
-    if empty:
-        yield f"all records of {join_first(empty)} are rejected or not annotated; remove such files"

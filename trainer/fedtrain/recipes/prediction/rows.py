@@ -8,7 +8,7 @@ from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions, Encoder
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import choose_encoding, describe_recognized, recognize_encoding
-from fedtrain.recipes.data.files import EXTENSIONS, read_file
+from fedtrain.recipes.data.files import EXTENSIONS, check_format, read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, unreadable_error
 
 
@@ -57,8 +57,8 @@ def read_rows(
 ) -> Iterator[Record]:
     """Yield all records, usable or not. Raises DataError if one may have swallowed others."""
     known = (*EXTENSIONS, *encoder.extensions)
-    if path.suffix.lower() not in known:
-        raise unreadable_error(Location(path.name), f"the format is not one of {', '.join(known)}")
+    if problem := check_format(path, known):
+        raise unreadable_error(Location(path.name), problem)
     records = encoder.read_file(path, columns, Location(path.name), notes) or read_file(
         path.parent, path.name, columns, notes, private=False, encoding=options.encoding
     )

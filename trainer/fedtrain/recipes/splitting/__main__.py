@@ -23,8 +23,8 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
     known = (*files.EXTENSIONS, *conll.EXTENSIONS)
     for name in (request.file, *request.test_files):
         extension = Path(name).suffix.lower()
-        if extension not in known:
-            raise SplitError(f"{name}: the format is not one of {', '.join(known)}")
+        if problem := files.check_format(Path(name), known):
+            raise SplitError(f"{name}: {problem}")
         if missing := installation.describe_missing(name, *files.LIBRARIES.get(extension, ())):
             raise SplitError(missing)
     notes: list[str] = []

@@ -15,6 +15,7 @@ from fedtrain.contract import DOCUMENT_ROLE
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
 from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.decoding import BLOCK
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.splitting import readers
@@ -96,7 +97,7 @@ def _has_record(reader: readers.Reader, path: Path) -> bool:
 def _read_header(
     reader: readers.Reader, path: Path, columns: Sequence[tuple[str, str]]
 ) -> dict[str, object]:
-    found: dict[str, object] = {"is_table": path.suffix.lower() in _TABLES}
+    found: dict[str, object] = {"is_table": get_format(path) in _TABLES}
     try:
         records = reader.list_records(path, [])
         names = next((record.names for record in records if record.names), ())

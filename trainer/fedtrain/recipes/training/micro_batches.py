@@ -6,7 +6,7 @@ from collections.abc import Callable
 import torch
 from torch.nn import functional
 
-from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.data import IGNORED, TokenDataset
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.training.batches import (
     Batch,
@@ -71,6 +71,8 @@ class MicroBatches:
 
     def find_longest(self, records: Records) -> int:
         """The length of the longest sequence that the model reads."""
+        if isinstance(records, TokenDataset) and records.longest is not None:
+            return max(records.longest) if self._recipe.has_separate_answers else records.longest[0]
         names = ("input_ids", "labels") if self._recipe.has_separate_answers else ("input_ids",)
         rows = (row for at in range(len(records)) for row in split_record(records[at]))
         return max(len(row[name]) for row in rows for name in names)

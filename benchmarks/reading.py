@@ -1,0 +1,103 @@
+"""How fast a corpus is tokenized by one worker and by two, and what a second start reads.
+
+    python -m benchmarks.reading [--megabytes 200] [--folder DIR]
+
+The corpus is JSONL, with documents of 5 kB on average that are made of this manual's paragraphs.
+The times do not include imports. A corpus of a tenth of the size shows whether the memory is flat.
+"""
+
+import argparse
+import json
+import multiprocessing
+import random
+import resource
+import shutil
+import tempfile
+import time
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import psutil
+from transformers import AutoTokenizer
+
+from fedtrain.recipes.data import DataOptions, prepare_splits
+from fedtrain.recipes.sft.encoder import ExampleEncoder
+
+MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+FILE = "corpus.jsonl"
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    seconds: float
+    peak_bytes: int
+    read_bytes: int
+    records: int
+
+
+def write_corpus(file: Path, size: int) -> None:
+    pages = sorted((Path(__file__).parents[1] / "docs").rglob("*.md"))
+    parts = (part for page in pages for part in page.read_text().split("\n\n"))
+    paragraphs = [part for part in parts if len(part) > 150 and part[0].isalpha()]
+    chance = random.Random(0)
+    file.parent.mkdir()
+    with file.open("w") as out:
+        while out.tell() < size:
+            length, text = min(300_000, chance.lognormvariate(8.0, 1.0)), ""
+            while len(text) < length:
+                text += chance.choice(paragraphs) + "\n\n"
+            out.write(json.dumps({"text": text}) + "\n")
+
+
+def read(tokenizer: Any, folder: Path, workers: int) -> Result:
+    options = DataOptions(files=(FILE,), max_length=4096)
+    encoder, process = ExampleEncoder(tokenizer, options), psutil.Process()
+    began, before = time.perf_counter(), process.io_counters().read_chars
+    split, _ = prepare_splits(
+        folder, options, encoder, folder / "cache", log=lambda _: None, workers=workers
+    )
+    assert split is not None
+    usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    return Result(
+        seconds=time.perf_counter() - began,
+        peak_bytes=1024 * max(usage.ru_maxrss for usage in usages),
+        read_bytes=process.io_counters().read_chars - before,
+        records=len(split.records),
+    )
+
+
+def measure(tokenizer: Any, folder: Path, workers: int, name: str) -> Result:
+    """Read in a new process, which has its own peak of memory."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        result = pool.submit(read, tokenizer, folder, workers).result()
+    memory = f"{result.peak_bytes / 2**20:.0f} MiB in the largest process"
+    print(f"{name}: {result.records} records in {result.seconds:.1f} s, {memory}", flush=True)
+    return result
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.reading", description=__doc__)
+    parser.add_argument("--megabytes", type=float, default=200)
+    parser.add_argument("--folder", type=Path, help="on the disk to measure")
+    options = parser.parse_args()
+    tokenizer, size = AutoTokenizer.from_pretrained(MODEL), round(1e6 * options.megabytes)
+    with tempfile.TemporaryDirectory(dir=options.folder) as name:
+        small, large = Path(name, "small"), Path(name, "large")
+        write_corpus(small / FILE, size // 10)
+        write_corpus(large / FILE, size)
+        tenth = measure(tokenizer, small, 2, "a tenth, two workers")
+        one = measure(tokenizer, large, 1, "one worker")
+        shutil.rmtree(large / "cache")
+        two = measure(tokenizer, large, 2, "two workers")
+        again = measure(tokenizer, large, 2, "second start")
+        cache = sum(file.stat().st_size for file in (large / "cache").rglob("*"))
+    print(f"two workers are {one.seconds / two.seconds:.2f} times as fast as one")
+    print(f"ten times the text takes {two.peak_bytes / tenth.peak_bytes:.2f} times the memory")
+    print(f"a second start reads {again.read_bytes / size:.3%} of the corpus")
+    print(f"the token cache is {cache / size:.2f} times the text")
+
+
+if __name__ == "__main__":
+    main()

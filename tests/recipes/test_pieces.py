@@ -1,0 +1,172 @@
+"""A large corpus is tokenized in pieces, by any number of workers, and each piece only once."""
+
+import gzip
+import json
+import os
+import pickle
+import random
+
+import pyarrow
+import pytest
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data import DataOptions, file_digests, pieces, prepare_splits
+from fedtrain.recipes.data.tokenizing import TokenizePass
+from fedtrain.recipes.sft.encoder import ExampleEncoder
+from tests.support.recipes.records import decode, get_tokenizer, load
+
+
+def write_lines(count, seed=0):
+    chance = random.Random(seed)
+    texts = (f"text {n} " + "ä" * chance.randrange(60) for n in range(count))
+    return "".join(json.dumps({"text": text}) + "\n" for text in texts)
+
+
+def read(folder, cache="cache", workers=1, lines=None, **options):
+    options = DataOptions(files=("*.jsonl*",), max_length=32, **options)
+    encoder, log = ExampleEncoder(get_tokenizer(), options), [] if lines is None else lines
+    splits = prepare_splits(
+        folder, options, encoder, folder / cache, log=log.append, workers=workers
+    )
+    return [split and split.records for split in splits]
+
+
+def list_pieces(folder):
+    return {file.parent for file in folder.rglob("kept.values")}
+
+
+@pytest.fixture
+def small_pieces(monkeypatch):
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 1000)
+
+
+@pytest.fixture
+def written(monkeypatch):
+    """The pieces that this process has begun to write."""
+    begun, write = [], TokenizePass.write
+    monkeypatch.setattr(
+        TokenizePass, "write", lambda self, *given: begun.append(given[0]) or write(self, *given)
+    )
+    return begun
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("workers", [1, 3])
+def test_neither_pieces_nor_workers_change_the_tokens_or_the_log(tmp_path, monkeypatch, workers):
+    for number, count in enumerate([100, 2, 3, 60]):
+        (tmp_path / f"{number}.jsonl").write_text(write_lines(count, number) + '{"text": ""}\n')
+    (tmp_path / "4.jsonl").write_text(write_lines(300))
+    lines, pieced_lines = [], []
+    whole = read(tmp_path, "whole", lines=lines, hold_out=0.2)
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 1000)
+    pieced = read(tmp_path, "pieced", workers, pieced_lines, hold_out=0.2)
+    assert len(list_pieces(tmp_path / "whole")) == 1
+    assert len(list_pieces(tmp_path / "pieced")) > 20
+    assert [list(split) for split in pieced] == [list(split) for split in whole]
+    assert list(pickle.loads(pickle.dumps(pieced[0]))) == list(whole[0])
+    assert pieced[0].longest == whole[0].longest == (32, 32)
+    assert pieced_lines == lines
+    assert any("skipped" in line for line in lines)
+
+
+def test_finished_pieces_survive_an_interruption(tmp_path, small_pieces, written, monkeypatch):
+    (tmp_path / "a.jsonl").write_text(write_lines(100))
+    expected, total = list(read(tmp_path, "whole")[0]), len(written)
+    written.clear()
+    encode = TokenizePass._encode
+
+    def stop_in_the_fifth_piece(self, *given):
+        if len(written) == 5:
+            raise KeyboardInterrupt
+        return encode(self, *given)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TokenizePass, "_encode", stop_in_the_fifth_piece)
+        with pytest.raises(KeyboardInterrupt):
+            read(tmp_path)
+    written.clear()
+    assert list(read(tmp_path)[0]) == expected
+    assert len(written) == total - 4 > 0
+
+
+@pytest.mark.processes
+def test_a_damaged_file_is_reported_whichever_worker_meets_it(tmp_path, small_pieces):
+    (tmp_path / "a.jsonl").write_text(write_lines(100))
+    (tmp_path / "b.jsonl.gz").write_bytes(gzip.compress(write_lines(300).encode())[:-40])
+    with pytest.raises(DataError, match=r"b\.jsonl\.gz"):
+        read(tmp_path, workers=3)
+
+
+def test_only_a_changed_file_is_read_again_and_its_old_tokens_go(tmp_path, small_pieces, written):
+    for name in "ab":
+        (tmp_path / f"{name}.jsonl").write_text(write_lines(50))
+    (tmp_path / "c.jsonl").write_text(json.dumps({"text": "a secret"}) + "\n" + write_lines(50))
+    read(tmp_path)
+    before = list_pieces(tmp_path)
+    (tmp_path / "c.jsonl").write_text(write_lines(50, seed=1))
+    written.clear()
+    assert not any("secret" in text for text, _ in decode(read(tmp_path)[0]))
+    assert len({piece.parent for piece in written}) == 1
+    assert len({piece.parent for piece in list_pieces(tmp_path)}) == 3
+    assert len({piece.parent for piece in before - list_pieces(tmp_path)}) == 1
+
+
+def test_people_are_numbered_in_a_single_pass(tmp_path, small_pieces):
+    rows = ({"text": f"visit {n}", "patient": f"p{n % 7}"} for n in range(200))
+    (tmp_path / "a.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    records, _ = read(tmp_path, columns={"patient": "patient"})
+    assert len(set(records.list_patients())) == 7
+
+
+def test_a_file_is_hashed_again_only_after_a_change_even_one_that_keeps_its_mtime(
+    tmp_path, monkeypatch
+):
+    hashed, hash_file = [], file_digests._hash_file
+    monkeypatch.setattr(file_digests, "_hash_file", lambda p: hashed.append(p) or hash_file(p))
+    (file := tmp_path / "a").write_text("old")
+
+    def digest():
+        return file_digests.hash_files(tmp_path, ["a"], tmp_path / "notes")["a"]
+
+    # A file that has just changed may change again within the same tick of the clock.
+    monkeypatch.setattr(file_digests, "_SETTLING_NS", 10**12)
+    old = digest()
+    assert (digest(), len(hashed)) == (old, 2)
+    monkeypatch.setattr(file_digests, "_SETTLING_NS", -(10**12))
+    assert (digest(), digest(), len(hashed)) == (old, old, 3)
+    status = file.stat()
+    while file.stat().st_ctime_ns == status.st_ctime_ns:
+        file.write_text("new")
+        os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+    assert digest() != old
+
+
+def compress(text, suffix):
+    """In two members or frames, as parallel compressors and `cat` make them."""
+    halves = text.encode()[:30], text.encode()[30:]
+    pack = gzip.compress if suffix == "gz" else lambda b: pyarrow.compress(b, "zstd", asbytes=True)
+    return b"".join(map(pack, halves))
+
+
+TEXTS = {
+    "a.jsonl": write_lines(20),
+    "a.json": json.dumps([{"text": f"text {n}"} for n in range(20)]),
+    "a.csv": "\ufeffprompt;completion\r\n" + "".join(f"q{n};ä{n}\r\n" for n in range(20)),
+    "a.txt": "A plain text that is longer than one member.\n",
+}
+
+
+@pytest.mark.parametrize("suffix", ["gz", "zst"])
+@pytest.mark.parametrize("name", TEXTS)
+def test_a_compressed_file_reads_like_the_plain_one(tmp_path, name, suffix):
+    expected = list(load(tmp_path, name, TEXTS[name])[0])
+    assert list(load(tmp_path, f"{name}.{suffix}", compress(TEXTS[name], suffix))[0]) == expected
+
+
+@pytest.mark.parametrize("suffix", ["gz", "zst"])
+@pytest.mark.parametrize("is_cut", [True, False])
+def test_a_file_that_is_cut_short_or_not_compressed_is_refused(tmp_path, suffix, is_cut):
+    text = write_lines(500)
+    content = compress(text, suffix)[:-40] if is_cut else text
+    with pytest.raises(DataError, match=f"a.jsonl.{suffix}.*cut short, damaged, or not compressed"):
+        load(tmp_path, f"a.jsonl.{suffix}", content)

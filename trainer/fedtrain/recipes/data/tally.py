@@ -1,0 +1,106 @@
+"""What became of the records of one piece, and the report on all pieces together."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data.column_report import ColumnReport, ShapeColumns
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.content_report import describe_unknown, join_first
+from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.encoding import Encoder
+from fedtrain.recipes.data.options import DataOptions
+
+MAX_NOTES = 10
+
+Log = Callable[[str], None]
+
+
+@dataclass(kw_only=True)
+class Tally:
+    """Plain values, which are stored with a piece's tokens.
+
+    Attributes:
+        quoting: The remarks that only the owner of the data may see.
+        stored: How many records are in the splits `kept` and `held`; each window is one.
+        longest: The most ids and the most labels in a row of `kept`.
+        only_left_out: For each file, whether all of its records were left out.
+        label_lines, label_quotes, label_losses: The report on the labels. Records with labels are
+            always a single piece.
+    """
+
+    counts: Counts
+    quoting: Counts
+    stored: dict[str, int] = field(default_factory=lambda: {"kept": 0, "held": 0})
+    longest: tuple[int, int] = (0, 0)
+    shapes: dict[tuple[str, ...], ShapeColumns] = field(default_factory=dict)
+    tokens: int = 0
+    unknown_tokens: int = 0
+    only_left_out: dict[str, bool] = field(default_factory=dict)
+    label_lines: Sequence[str] = ()
+    label_quotes: Sequence[str] = ()
+    label_losses: Sequence[str] = ()
+
+
+class Report:
+    """Adds up the tallies of the `files` that the field `source` names, in their order."""
+
+    def __init__(
+        self, source: str, files: int, options: DataOptions, encoder: Encoder, columns: Columns
+    ) -> None:
+        self._source, self._options, self._encoder = source, options, encoder
+        self._columns = ColumnReport(columns, encoder.advise, for_owner=options.for_owner)
+        self.total = Tally(counts=Counts(source, files), quoting=Counts(source, files))
+
+    def add(self, tally: Tally) -> None:
+        total = self.total
+        total.counts.merge(tally.counts)
+        total.quoting.merge(tally.quoting)
+        self._columns.merge(tally.shapes)
+        ids, labels = map(max, total.longest, tally.longest)
+        total.longest = ids, labels
+        total.tokens += tally.tokens
+        total.unknown_tokens += tally.unknown_tokens
+        for name, is_empty in tally.only_left_out.items():
+            total.only_left_out[name] = is_empty and total.only_left_out.get(name, True)
+        total.label_lines, total.label_quotes = tally.label_lines, tally.label_quotes
+        total.label_losses = tally.label_losses
+
+    def conclude(self, notes: Sequence[str], tell_owner: Log) -> tuple[list[str], list[str]]:
+        """The lines for the log, and those that only the owner of the data may see.
+
+        Raises DataError if too many records are unusable, after `tell_owner` has got the details.
+        """
+        options, total, counts = self._options, self.total, self.total.counts
+        losses = [f"{self._source}: {loss}" for loss in self._find_losses()]
+        quoting = total.quoting.list_causes(total.quoting.remarks)
+        quotes = [*total.label_quotes, *quoting[:MAX_NOTES]]
+        unknown = describe_unknown(self._source, total.unknown_tokens, total.tokens, self._encoder)
+        lines = [*counts.describe(options.max_length), *self._columns.describe()]
+        lines += [*total.label_lines[:1], *unknown, *total.label_lines[1:]]
+        if not options.private:  # With a budget, one record would decide whether the task fails.
+            try:
+                counts.check()
+                if losses and not options.began_before_0_4:
+                    raise DataError("UnusableRecords", losses[0])
+            except DataError:
+                for line in [*lines, *quotes]:
+                    tell_owner(line)
+                raise
+        lines += [*(f"warning: {loss}" for loss in losses), *notes[:MAX_NOTES]]
+        if len(notes) > MAX_NOTES:
+            lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
+        if options.for_owner and options.counts_without_ids:
+            lines += self._columns.warn_of_unused_ids()
+        if options.hold_out and not counts.held_out:
+            lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
+        return lines, quotes
+
+    def _find_losses(self) -> Iterator[str]:
+        """Why the skipped records are not random damage, however few they are."""
+        yield from self.total.label_losses
+        if empty := [name for name, is_empty in self.total.only_left_out.items() if is_empty]:
+            yield (
+                f"all records of {join_first(empty)} are rejected or not annotated; remove such "
+                "files"
+            )
