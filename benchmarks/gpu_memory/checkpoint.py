@@ -44,7 +44,7 @@ def write_checkpoint(config: Mapping[str, Any], folder: Path, dtype: torch.dtype
         index |= dict.fromkeys(header, f"{number}.safetensors")
     text = json.dumps({"metadata": {}, "weight_map": index})
     (folder / "model.safetensors.index.json").write_text(text)
-    _write_tokenizer(folder)
+    write_tokenizer(folder)
 
 
 def _write_sparse(path: Path, header: Mapping[str, Any]) -> None:
@@ -55,7 +55,7 @@ def _write_sparse(path: Path, header: Mapping[str, Any]) -> None:
         file.truncate(file.tell() + max(one["data_offsets"][1] for one in header.values()))
 
 
-def _write_tokenizer(folder: Path) -> None:
+def write_tokenizer(folder: Path) -> None:
     vocabulary = {"pad": 0, "unknown": 1, "end": 2} | {f"w{n}": n for n in range(3, 32)}
     words = tokenizers.Tokenizer(tokenizers.models.WordLevel(vocabulary, "unknown"))
     words.pre_tokenizer = tokenizers.pre_tokenizers.WhitespaceSplit()

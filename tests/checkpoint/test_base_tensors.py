@@ -12,8 +12,10 @@ from torch.distributed.checkpoint import FileSystemReader
 from transformers import AutoModelForCausalLM, BitsAndBytesConfig, LlamaConfig
 
 from fedtrain import rounds
+from fedtrain.checkpoint import base_tensors
 from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError
+from fedtrain.participant.round import trust_frozen_base
 from tests.support.releases import list_releases, unpack_release
 from tests.support.tiers import for_release
 
@@ -41,6 +43,8 @@ def list_saved(federation):
 class Attempts:
     """Attempts at a round of four steps in this process, each with a model of its own."""
 
+    is_recipe = False
+
     def __init__(self, federation, model, forward=lambda model: model(torch.randn(8, 64))):
         federation.begin(model)
         self._federation, self._forward, self._number = federation, forward, 0
@@ -53,6 +57,8 @@ class Attempts:
         optimizer = torch.optim.AdamW([p for p in model.parameters() if p.requires_grad])
         with contextlib.closing(rounds(model, optimizer=optimizer)) as loop:
             for rnd in loop:
+                if self.is_recipe:
+                    trust_frozen_base(rnd)
                 first = rnd.resume(every=1, optimizer=optimizer).get("step", 0)
                 for step in range(first + 1, 5):
                     optimizer.zero_grad()
@@ -94,6 +100,20 @@ def test_another_base_restarts_the_round_and_then_is_saved_where_it_differs(fede
     assert list_saved(federation) == STATISTICS | {"3.weight"}
     assert attempts.run(build(), stop=2) == (1, None)
     assert attempts.run(build()) == (2, digest)
+
+
+def test_a_recipe_hashes_its_base_once_and_still_notices_another_one(federation, monkeypatch):
+    attempts, model = Attempts(federation, build()), build()
+    attempts.is_recipe = True
+    hashed, hash_tensor = [], base_tensors._hash
+    monkeypatch.setattr(base_tensors, "_hash", lambda one: hashed.append(one) or hash_tensor(one))
+    _, digest = attempts.run(model)
+    assert sum(one is model.get_base_model()[3].weight for one in hashed) == 1
+    attempts.run(build(), stop=2)
+    assert list_saved(federation) == STATISTICS
+    assert attempts.run(build()) == (2, digest)
+    attempts.run(build(), stop=2)
+    assert attempts.run(build(nudge))[0] == 0
 
 
 def test_a_change_of_a_frozen_weight_is_saved_and_still_refused_after_resuming(federation):
@@ -262,4 +282,4 @@ def test_a_released_checkpoint_resumes_and_a_rollback_gives_the_same_update(
     first, digest = run_script(federation, 2)
     assert first == 2
     run_script(federation, 3, STOP="")
-    assert run_script(federation, 4, **released) == (0 if saves_the_base else 2, digest)
+    assert run_script(federation, 4, **released) == (0, digest)

@@ -11,17 +11,19 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
 
 from fedtrain import rounds
-from fedtrain.checkpoint import round_state
+from fedtrain.checkpoint import round_state, storage
 from fedtrain.contract import SCRATCH_ENV, SCRATCH_EPHEMERAL_ENV, TASK_ENV, ModelRef
 from fedtrain.distributed.checkpoint_sync import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
+from fedtrain.participant import checkpointing
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -322,7 +324,7 @@ def edit(old: str, new: str) -> Callable[[Path], None]:
         lambda path: (path / "snapshot.json").write_text("{"),
         lambda path: (path / "rank-0.pickle").unlink(),
         edit('"base": "sha256:', '"base": "sha256:0'),
-        edit('"version": 1', '"version": 9'),
+        edit('"version": 2', '"version": 9'),
     ],
     ids=["spoilt", "cut", "lost", "another base", "another version"],
 )
@@ -464,3 +466,31 @@ def test_ranks_that_step_differently_often_are_told_so() -> None:
     with pytest.raises(ContractError, match="rank 0 has submitted, rank 1 is at step 5"):
         check_same_step([object(), at[1]])
     check_same_step([at[0], at[0]])
+
+
+@pytest.mark.parametrize(
+    ("every", "saved"), [(None, [10, 111, 212]), (timedelta(minutes=70), [70, 140, 210])]
+)
+def test_expensive_checkpoints_come_less_often_unless_the_script_says_how_often(
+    federation: Any, monkeypatch: pytest.MonkeyPatch, every: timedelta | None, saved: list[int]
+) -> None:
+    """A step takes a minute, and a checkpoint a little more than two."""
+    clock, steps, write = SimpleNamespace(now=0.0), [], storage.write
+
+    def write_slowly(target: Path, *arguments: Any, **options: Any) -> None:
+        steps.append(int(target.name))
+        clock.now += 121
+        write(target, *arguments, **options)
+
+    monkeypatch.setattr(checkpointing, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr(checkpointing.Checkpointer, "_saving_seconds", 0.0)
+    monkeypatch.setattr(storage, "write", write_slowly)
+    federation.begin()
+    federation.perform(federation.exchange.train())
+    with contextlib.closing(rounds({"w": np.zeros(4, np.float32)})) as loop:
+        rnd = next(loop)
+        rnd.resume(every=every)
+        for _ in range(220):
+            clock.now += 60
+            rnd.step()
+    assert steps == saved

@@ -14,6 +14,7 @@ from torch import nn
 from torch.nn import functional
 
 from fedtrain import rounds
+from fedtrain.checkpoint import storage, tensor_writer
 from fedtrain.checkpoint.optimizer_state import OptimizerState
 from fedtrain.checkpoint.optimizer_tensors import get_hyperparameters
 from fedtrain.contract import SCRATCH_ENV
@@ -240,3 +241,51 @@ def test_an_optimizer_for_arrays_is_kept_too(
             model["w"] += momentum.velocity
             rnd.submit(samples=1)
         federation.accept(number, {"north": (number, 1)})
+
+
+@pytest.fixture
+def reads(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The attempts whose saved state was read."""
+    names, read = [], storage.read
+    monkeypatch.setattr(
+        storage, "read", lambda folder, ranks: names.append(folder.name) or read(folder, ranks)
+    )
+    return names
+
+
+def test_a_resident_process_reads_its_state_only_after_a_rejected_update(
+    federation: Any, reads: list[str]
+) -> None:
+    site = Site(federation, resident=True)
+    for number in (1, 2):
+        site.train(number)
+        federation.accept(number, {"north": (1, 1) if number == 1 else (2, 1)})
+    site.train(3)
+    assert reads == []
+    assert site.train(3, attempt=2) == Site(federation).train(3, attempt=3)
+    assert reads == ["2-1", "2-1"]
+
+
+@pytest.mark.parametrize("change", ["step", "overwrite"])
+def test_what_a_script_does_to_its_optimizer_between_rounds_is_not_kept(
+    federation: Any, change: str
+) -> None:
+    site = Site(federation, resident=True)
+    site.train(1)
+    federation.accept(1, {"north": (1, 1)})
+    if change == "step":
+        site.optimizer.step()
+    else:
+        site.optimizer.state[site.model[0].weight]["exp_avg"].zero_()
+    torch.testing.assert_close(site.began(2, 1), Site(federation).began(2, 1), rtol=0, atol=0)
+
+
+def test_a_large_state_has_a_file_for_each_tensor_and_is_restored(
+    federation: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tensor_writer, "_SINGLE_FILE_BYTES", 0)
+    site = Site(federation, resident=True)
+    site.train(1)
+    federation.accept(1, {"north": (1, 1)})
+    assert len(list(Path(federation.scratch).rglob("*.distcp"))) >= 8
+    torch.testing.assert_close(Site(federation).began(2, 1), site.began(2, 1), rtol=0, atol=0)

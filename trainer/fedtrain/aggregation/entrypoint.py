@@ -18,6 +18,7 @@ from fedtrain.aggregation.validate.verdicts import VerdictsError
 from fedtrain.common import limits
 from fedtrain.common.job_log import log
 from fedtrain.contract import (
+    AGGREGATOR_THREADS,
     DEFAULT_MESSAGE_PATH,
     DIGESTS_ENV,
     HUB_ENV,
@@ -43,7 +44,6 @@ from fedtrain.files.digest import algorithm_of
 from fedtrain.kernel.library import load_kernel
 
 THREADS_ENV = "FEDTRAIN_THREADS"
-MAX_THREADS = 8
 
 
 class Terminated(BaseException):
@@ -139,7 +139,7 @@ def _connect_peers(task: AggregateTask, root: Path, environment: Mapping[str, st
 def count_threads(environment: Mapping[str, str]) -> int:
     """Number of threads and child processes to use; the model's bytes do not depend on it."""
     wanted = environment.get(THREADS_ENV)
-    return int(wanted) if wanted else min(limits.count_cpus(), MAX_THREADS)
+    return int(wanted) if wanted else min(limits.count_cpus(), AGGREGATOR_THREADS)
 
 
 def _terminate(_signal: int, _frame: FrameType | None) -> NoReturn:

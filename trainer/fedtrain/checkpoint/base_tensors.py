@@ -3,7 +3,8 @@
 A checkpoint has the digests of the base's tensors, as they were when its process first called
 `rnd.resume`. It leaves out those that still have this digest, and another process uses it only if
 its own tensors have the same digests. Neither `requires_grad` nor torch's version counter could
-replace hashing, since a script may train a tensor and then freeze it, or write to its `.data`.
+replace hashing, since a script may train a tensor and then freeze it, or write to its `.data`. A
+recipe does neither, so its frozen parameters are hashed only once in a process.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -35,6 +36,13 @@ class BaseTensors:
         self._model, self._adapter, self._ranks = model, adapter, ranks
         self._first: Digests | None = None
         self._always_saved: set[str] = set()
+        self._constant: dict[str, str] | None = None
+        self._scales: dict[str, list[str | None]] | None = None
+
+    def trust_frozen(self) -> None:
+        """Promise that nothing but a checkpoint changes the frozen parameters from now on."""
+        if self._constant is None:
+            self._constant = {}
 
     def always_save(self, tensors: Collection[Tensor]) -> None:
         """Save `tensors` in every checkpoint, because the next process may have other values."""
@@ -58,6 +66,10 @@ class BaseTensors:
         """Raise CheckpointError unless the model has what a checkpoint lacks; see `describe`."""
         assert self._first is not None
         now, scales, then = self._hash_tensors(), self._hash_scales(), saved["digests"]
+        if self._constant is not None:  # The checkpoint is about to overwrite all the others.
+            self._constant = {
+                n: self._constant[n] for n in self._constant.keys() & saved["left_out"]
+            }
         different = [name for name in saved["left_out"] if now.get(name) != then[name]]
         # From now on, save what differs between processes, or such a script could never resume.
         self._first = {name: one for name, one in self._first.items() if then.get(name) == one}
@@ -86,8 +98,13 @@ class BaseTensors:
 
         A sharded tensor is gathered, so that its digest does not depend on the number of ranks.
         """
-        mine: dict[str, str | None] = {}
+        mine: dict[str, str | None] = dict(self._constant or {})
+        frozen = set()
         for index, (name, tensor) in enumerate(self._list_tensors()):
+            if isinstance(tensor, nn.Parameter) and not tensor.requires_grad:
+                frozen.add(name)
+            if name in mine:
+                continue
             if not is_sharded(tensor):
                 mine[name] = _hash(tensor)
                 continue
@@ -99,13 +116,18 @@ class BaseTensors:
         for theirs in self._ranks.gather(mine):
             for name, digest in theirs.items():
                 found[name] = digest if found.get(name, digest) == digest else None
-        return {name: digest for name, digest in found.items() if digest is not None}
+        digests = {name: digest for name, digest in found.items() if digest is not None}
+        if self._constant is not None:
+            self._constant = {name: digests[name] for name in digests.keys() & frozen}
+        return digests
 
     def _hash_scales(self) -> dict[str, list[str | None]]:
         """The digests of what bitsandbytes needs to decode each weight.
 
         That is neither a parameter nor a buffer, so no checkpoint can restore it.
         """
+        if self._scales is not None:
+            return self._scales
         # The first forward pass moves the scales of 8-bit weights from the weight to its layer.
         layers: list[Any] = [
             m for m in self._model.modules() if hasattr(vars(m).get("state"), "SCB")
@@ -117,6 +139,8 @@ class BaseTensors:
                 found[name] = [_hash(part) for part in state.as_dict(packed=True).values()]
             elif id(tensor) in moved and tensor.dtype == torch.int8:
                 found[name] = [_hash(moved[id(tensor)] if tensor.SCB is None else tensor.SCB)]
+        if self._constant is not None:
+            self._scales = found
         return found
 
 

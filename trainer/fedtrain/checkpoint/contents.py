@@ -98,6 +98,14 @@ class CheckpointContents:
             _fill_arrays(self._model, own["arrays"])
         gather_results(ranks, lambda: self._load_parts(own["parts"]))
 
+    def fits(self, own: Mapping[str, Any]) -> bool:
+        return all(one.fits(own["optimizers"][name]) for name, one in self._optimizers.items())
+
+    def reuse(self, tensors: Mapping[str, Any], own: Mapping[str, Any]) -> None:
+        """Give the optimizers the state that `collect` has returned in this process."""
+        for name, optimizer in self._optimizers.items():
+            optimizer.assign(own["optimizers"][name], tensors, groups=self._groups)
+
     def remember_hyperparameters(self) -> Callable[[], None]:
         """A function that gives the optimizers the hyperparameters that they have now."""
         if not self._optimizers:

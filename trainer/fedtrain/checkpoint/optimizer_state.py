@@ -8,11 +8,17 @@ optimizer state of this participant's last *accepted* update:
 Like `rnd.state`, this checkpoint is written before the update is published, and never read if the
 update is lost or rejected. It holds the optimizer's tensors and counters. Hyperparameters belong to
 the script, so each round starts with those from the call of `rounds(...)`, as a new process would.
+
+A resident process also keeps that state in memory, and takes it from there if its update was
+accepted. So it only ever reads the checkpoint after a rejected update.
 """
 
+import copy
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from fedtrain import compat
 from fedtrain.checkpoint import round_state, storage
 from fedtrain.checkpoint.contents import CheckpointContents
 from fedtrain.checkpoint.round_state import RoundState
@@ -25,6 +31,16 @@ from fedtrain.log import log
 KEEP = "Keep"
 
 
+@dataclass(frozen=True, slots=True)
+class _Kept:
+    """What was written to `folder`, and how often each tensor had been changed by then."""
+
+    folder: Path
+    tensors: dict[str, Any]
+    own: dict[str, Any]
+    versions: list[int]
+
+
 class OptimizerState:
     """The optimizer that the script passed to `rounds`, or None, for all rounds of this process."""
 
@@ -33,6 +49,8 @@ class OptimizerState:
         self._optimizer = optimizer
         self._ranks = ranks
         self._groups: Any = None
+        self._kept: _Kept | None = None
+        self._hook: Any = None
         if _is_torch(optimizer):
             from fedtrain.checkpoint import optimizer_tensors
 
@@ -54,6 +72,7 @@ class OptimizerState:
         ContractError (NoOptimizer), and TryAgain (StateUnreadable) if the saved state is damaged.
         """
         self.reset()
+        kept = self._take_kept()
         if task.optimizer_state != KEEP:
             return
         if self._optimizer is None:
@@ -63,6 +82,8 @@ class OptimizerState:
             )
             raise ContractError("NoOptimizer", message)
         contents = self._contents()
+        if self._ranks.rank == 0:  # before the round's checkpoints need the space
+            _prune(task, accepted)
         if accepted is None:
             return
         folder = _folder(task, accepted)
@@ -70,6 +91,12 @@ class OptimizerState:
             if self._ranks.rank == 0:
                 log(STATE_LOST.format(*accepted))
             return
+        is_usable = kept is not None and kept.folder == folder and contents.fits(kept.own)
+        if all(self._ranks.gather(is_usable)):
+            assert kept is not None
+            contents.reuse(kept.tensors, kept.own)
+            return
+        del kept  # The saved state needs its memory.
         try:
             saved = storage.read(folder, self._ranks)
             contents.restore(saved, saved.load_rank_objects(self._ranks), self._ranks)
@@ -77,7 +104,7 @@ class OptimizerState:
             message = f"the optimizer's state of round {accepted[0]}: {error}"
             raise TryAgain("StateUnreadable", message) from error
 
-    def save(self, task: ParticipantTask, accepted: tuple[int, int] | None) -> None:
+    def save(self, task: ParticipantTask) -> None:
         """Save the optimizer's state for this attempt, before it is published; collective."""
         if task.optimizer_state != KEEP:
             return
@@ -88,8 +115,27 @@ class OptimizerState:
             storage.write(folder, self._ranks, tensors=tensors, rank_objects=own, metadata=about)
         except CheckpointError as error:
             raise TryAgain("StateNotSaved", f"the optimizer's state: {error}") from error
-        if self._ranks.rank == 0:
-            RoundState(folder=folder.parent, task=task, accepted=accepted, persistent=True).prune()
+        if _is_torch(self._optimizer) and not own["parts"]:
+            self._keep(folder, tensors, own)
+
+    def _keep(self, folder: Path, tensors: dict[str, Any], own: dict[str, Any]) -> None:
+        from fedtrain.checkpoint.optimizer_tensors import watch_steps
+
+        # The copy shares nothing with lists in the state, such as those of L-BFGS.
+        own = copy.deepcopy(own)
+        self._kept = _Kept(folder, tensors, own, _list_versions(tensors))
+        self._hook = watch_steps(self._optimizer, self._forget)
+
+    def _forget(self) -> None:
+        self._kept = None
+
+    def _take_kept(self) -> "_Kept | None":
+        """The state that was saved last, unless the script has changed it since."""
+        kept, self._kept = self._kept, None
+        if self._hook is not None:
+            self._hook.remove()
+            self._hook = None
+        return kept if kept and kept.versions == _list_versions(kept.tensors) else None
 
     def _contents(self) -> CheckpointContents:
         parts = {"optimizer": self._optimizer}
@@ -103,6 +149,16 @@ STATE_LOST = (
 
 def _folder(task: ParticipantTask, attempt: tuple[int, int]) -> Path:
     return round_state.participant_folder(task) / "optimizer" / "{}-{}".format(*attempt)
+
+
+def _prune(task: ParticipantTask, accepted: tuple[int, int] | None) -> None:
+    folder = _folder(task, (task.round, task.attempt)).parent
+    RoundState(folder=folder, task=task, accepted=accepted, persistent=True).prune()
+
+
+def _list_versions(tensors: dict[str, Any]) -> list[int]:
+    # A tensor of inference mode has no version, but nothing outside that mode can change it.
+    return [compat.VERSION_COUNTER.get(one) for one in tensors.values() if not one.is_inference()]
 
 
 def _is_torch(optimizer: Any) -> bool:

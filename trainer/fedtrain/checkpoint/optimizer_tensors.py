@@ -10,7 +10,7 @@ follow their parameters there before the optimizer's next step.
 """
 
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -62,13 +62,17 @@ class NamedOptimizer:
         groups = get_hyperparameters(self._optimizer)
         return {"names": names, "lies": layouts, "others": others, "groups": groups}
 
+    def fits(self, metadata: Mapping[str, Any]) -> bool:
+        """Whether a saved state is for the parameters that the optimizer has now."""
+        return {name for name, _ in self._parameters()} == set(metadata["names"])
+
     def allocate(self, metadata: Mapping[str, Any], known: Mapping[str, Any]) -> dict[str, Tensor]:
         """Create empty tensors for a saved optimizer state. known: the tensors' shapes and dtypes.
 
         Raises CheckpointError if the saved optimizer had different parameters.
         """
         parameters = dict(self._parameters())
-        if set(parameters) != set(metadata["names"]):
+        if not self.fits(metadata):
             raise CheckpointError(f"{self._part} has other parameters than the saved optimizer")
         tensors = {}
         for (name, slot), (with_parameter, placements) in metadata["lies"].items():
@@ -146,6 +150,11 @@ def model_tensors(module: nn.Module) -> dict[str, Tensor]:
             seen.add(id(tensor))
             tensors[f"model/{name}"] = tensor.detach()
     return tensors
+
+
+def watch_steps(optimizer: Any, notify: Callable[[], None]) -> Any:
+    """Call `notify` before each step of the optimizer. Returns the handle that removes the hook."""
+    return _unwrap(optimizer).register_step_pre_hook(lambda *_: notify())
 
 
 def _unwrap(optimizer: Any) -> Any:

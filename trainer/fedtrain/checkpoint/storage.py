@@ -1,14 +1,13 @@
 """Writes and reads a checkpoint: a folder that all ranks save together and publish as a whole.
 
-    snapshot.json              the round, the number of ranks, and each file's size and sha256
+    snapshot.json              the round, the number of ranks, and each file's size and BLAKE3
     rank-<r>.pickle            the objects that rank <r> saved for itself, such as schedulers
-    __<r>_0.distcp, .metadata  the tensors' shards (torch.distributed.checkpoint)
+    __<r>_*.distcp, .metadata  the tensors' shards (torch.distributed.checkpoint)
 
 Checkpoints stay on the participant's own scratch volume, because unpickling another party's file
 would run its code. All functions are collective. torch is loaded only if there are tensors.
 """
 
-import hashlib
 import json
 import pickle
 import shutil
@@ -21,10 +20,13 @@ from typing import Any, TypeVar, cast
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.files import publication
+from fedtrain.files.digest import new_hash
 from fedtrain.files.tensorfile import PIECE_BYTES, read_text
 
 INDEX_FILE = "snapshot.json"
-VERSION = 1
+VERSION = 2
+_ALGORITHMS = {1: "sha256", 2: "blake3"}
+"""The hash of the files, by the version of the index. Releases before 0.5.0 wrote version 1."""
 T = TypeVar("T")
 
 
@@ -100,10 +102,9 @@ def write(
         _on_rank_zero(ranks, lambda: publication.make_folder(path))
         gather_results(ranks, lambda: publication.refresh_path(path))
         gather_results(ranks, lambda: _pickle(path / f"rank-{ranks.rank}.pickle", rank_objects))
-        if tensors:
-            _save_tensors(path, tensors, ranks)
+        written = _save_tensors(path, tensors, ranks) if tensors else {}
         files: dict[str, Any] = {}
-        for mine in gather_results(ranks, lambda: _hash_rank_files(path, ranks.rank)):
+        for mine in gather_results(ranks, lambda: _finish_rank_files(path, ranks.rank, written)):
             files |= mine
         document = {"version": VERSION, "world": ranks.world, "about": metadata, "files": files}
 
@@ -123,7 +124,7 @@ def read(folder: Path, ranks: Ranks) -> Checkpoint:
     def document() -> Any:
         index = json.loads(read_text(folder / INDEX_FILE))
         if (
-            index["version"] != VERSION
+            index["version"] not in _ALGORITHMS
             or index["world"] < 1
             or not isinstance(index["about"], dict)
         ):
@@ -135,7 +136,7 @@ def read(folder: Path, ranks: Ranks) -> Checkpoint:
 
     def verify() -> None:
         for name, wanted in files:
-            if _hash_file(folder / name) != wanted:
+            if _hash_file(folder / name, index["version"]) != wanted:
                 raise ValueError(f"{name} was changed or damaged since it was written")
 
     gather_results(ranks, verify)
@@ -186,15 +187,18 @@ def _unpickle(path: Path) -> Any:
             raise CheckpointError(f"{path.name}: {error}") from error
 
 
-def _save_tensors(path: Path, tensors: dict[str, Any], ranks: Ranks) -> None:
+def _save_tensors(path: Path, tensors: dict[str, Any], ranks: Ranks) -> dict[str, Any]:
+    """Returns the size and hash of each file that this rank has written, but not yet flushed."""
     from torch.distributed.checkpoint.default_planner import DefaultSavePlanner
-    from torch.distributed.checkpoint.filesystem import FileSystemWriter
     from torch.distributed.checkpoint.state_dict_saver import save
+
+    from fedtrain.checkpoint.tensor_writer import open_writer
 
     # Rank 0 writes tensors that all ranks have; by default torch spreads DDP's buffers over ranks.
     planner = DefaultSavePlanner(dedup_save_to_lowest_rank=True)
-    writer = FileSystemWriter(path)
-    _call_dcp(lambda **how: save(tensors, storage_writer=writer, planner=planner, **how), ranks)
+    with open_writer(path, tensors) as (writer, written):
+        _call_dcp(lambda **how: save(tensors, storage_writer=writer, planner=planner, **how), ranks)
+    return written
 
 
 def _call_dcp(act: Callable[..., Any], ranks: Ranks) -> None:
@@ -212,19 +216,22 @@ def _call_dcp(act: Callable[..., Any], ranks: Ranks) -> None:
         raise CheckpointError(f"rank {rank}: {type(failure).__name__}: {failure}") from error
 
 
-def _hash_rank_files(path: Path, rank: int) -> dict[str, Any]:
-    """The hashes of the files that this rank has written."""
-    names = [f"rank-{rank}.pickle", *(file.name for file in path.glob(f"__{rank}_*"))]
+def _finish_rank_files(path: Path, rank: int, written: Mapping[str, Any]) -> dict[str, Any]:
+    """Flush the files that this rank has written, and return the sizes and hashes of all."""
+    small = [f"rank-{rank}.pickle"]
     if rank == 0 and (path / ".metadata").exists():
-        names.append(".metadata")
-    return {name: _hash_file(path / name) for name in names}
+        small.append(".metadata")
+    for name in (*written, *small[1:]):
+        with open(path / name, "rb") as file:
+            publication.sync(file)
+    return {**written, **{name: _hash_file(path / name, VERSION) for name in small}}
 
 
-def _hash_file(path: Path) -> list[Any]:
-    """[number of bytes, sha256] of a file."""
-    digest, size = hashlib.sha256(), 0
+def _hash_file(path: Path, version: int) -> list[Any]:
+    """[number of bytes, hash] of a file."""
+    digest, size = new_hash(_ALGORITHMS[version]), 0
     with open(path, "rb") as file:
         while piece := file.read(PIECE_BYTES):
             digest.update(piece)
             size += len(piece)
-    return [size, digest.hexdigest()]
+    return [size, digest.digest().hex()]

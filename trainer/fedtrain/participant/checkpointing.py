@@ -20,12 +20,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from fedtrain.checkpoint import round_state, storage
 from fedtrain.checkpoint.contents import CheckpointContents
 from fedtrain.checkpoint.storage import Checkpoint, CheckpointError
-from fedtrain.contract import SCRATCH_EPHEMERAL_ENV, Exit, ParticipantTask
+from fedtrain.contract import (
+    SCRATCH_EPHEMERAL_ENV,
+    Exit,
+    ParticipantTask,
+    choose_checkpoint_interval,
+)
 from fedtrain.distributed import collective
 from fedtrain.distributed.checkpoint_sync import SyncSteps
 from fedtrain.distributed.error_sync import SyncedRanks
@@ -41,7 +46,6 @@ from fedtrain.supervisor.progress import tracker
 if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase
 
-DEFAULT_EVERY = timedelta(minutes=10)
 NO_CHECKPOINTS = (
     "no checkpoints are saved, because the next attempt could not read them; to resume an "
     "interrupted round, give this participant a scratch volume"
@@ -74,6 +78,9 @@ class Checkpointer:
     _contents: CheckpointContents | None = None
     _every_steps: int = 0
     _every_seconds: float = 0.0
+    _adapts_interval: bool = False
+    _saving_seconds: ClassVar[float] = 0.0
+    """How long this process took for its last checkpoint, in any round."""
     _saved_at: float = 0.0
     _sync_steps: SyncSteps = field(init=False)
     _sigterm: SigtermFlag = field(default_factory=SigtermFlag)
@@ -96,12 +103,15 @@ class Checkpointer:
             # The participant signs its task, so no part of the update may come from another one.
             self._metadata["task"] = digest_task(task)
 
-    def resume(self, every: int | timedelta, parts: Mapping[str, Any]) -> dict[str, Any]:
+    def resume(self, every: int | timedelta | None, parts: Mapping[str, Any]) -> dict[str, Any]:
         """See `Round.resume`."""
         if self._contents is not None:
             message = "rnd.resume was called twice in one round; rnd.train_privately calls it too"
             raise ContractError("ResumedTwice", message)
-        if isinstance(every, timedelta):
+        if every is None:
+            self._adapts_interval = True
+            self._every_seconds = choose_checkpoint_interval(Checkpointer._saving_seconds)
+        elif isinstance(every, timedelta):
             self._every_seconds = every.total_seconds()
         else:
             self._every_steps = operator.index(every)
@@ -209,7 +219,10 @@ class Checkpointer:
         finally:
             self._saved_at = time.monotonic()
             self._beat()
-        self.ranks.log(f"step {self._steps} was saved in {self._saved_at - started:.1f} s")
+        Checkpointer._saving_seconds = seconds = self._saved_at - started
+        if self._adapts_interval:
+            self._every_seconds = choose_checkpoint_interval(seconds)
+        self.ranks.log(f"step {self._steps} was saved in {seconds:.1f} s")
         if self.ranks.rank == 0:
             for folder in self._list_checkpoints():
                 if folder.name != str(self._steps):

@@ -15,7 +15,7 @@ from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.optim.correction import Correction, Steps
 from fedtrain.optim.proximal import Proximal
 from fedtrain.participant import seeds
-from fedtrain.participant.checkpointing import DEFAULT_EVERY, Checkpointer
+from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.submit_checks import clean_metrics, parse_samples
@@ -281,7 +281,7 @@ class Round:
         """
         return round_state.cache_folder(self._checkpointer.task)
 
-    def resume(self, *, every: int | timedelta = DEFAULT_EVERY, **parts: Any) -> dict[str, Any]:
+    def resume(self, *, every: int | timedelta | None = None, **parts: Any) -> dict[str, Any]:
         """Turn on checkpoints, and continue from the last one. Call it once, on all ranks.
 
             progress = rnd.resume(optimizer=optimizer, scheduler=scheduler)
@@ -293,7 +293,8 @@ class Round:
         because each attempt must draw again.
 
         Args:
-            every: How often `step` saves a checkpoint, as a number of steps or a `timedelta`.
+            every: How often `step` saves a checkpoint, as a number of steps or a `timedelta`. By
+                default that is every ten minutes, or 50 times as long as the last one took.
             **parts: What to save besides the model: optimizers, and any other object with
                 `state_dict()` and `load_state_dict()`.
 
@@ -386,6 +387,12 @@ def derive_seed(rnd: Round, number: int) -> int:
     if task is None:
         return rnd.seed
     return seeds.derive(task.seed, number, task.participant, secret=rnd._secret)
+
+
+def trust_frozen_base(rnd: Round) -> None:
+    """For a recipe, which never changes an adapter's base: spare checkpoints from checking that."""
+    if (frozen := rnd._checkpointer.frozen) is not None:
+        frozen.tensors.trust_frozen()
 
 
 def begin_private_steps(rnd: Round, model: Any, optimizer: Any, **plan: Any) -> "PrivateSteps":

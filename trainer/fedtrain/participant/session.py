@@ -242,7 +242,7 @@ class Session:
         submission = self._gather_submission(result)
         if self.local is not None:
             submission = self._spend_budget(submission, self.local)
-        self.optimizer_state.save(self.store.task, self.accepted)
+        self.optimizer_state.save(self.store.task)
         control = () if self.control is None else (replace(self.control, length=submission.length),)
         saved = (*self.layers.saved, *control)
         self.publish(lambda: self.store.publish_update(self.weights, submission, self.state, saved))

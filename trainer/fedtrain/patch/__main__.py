@@ -12,11 +12,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fedtrain.common import limits
-from fedtrain.contract import PatchExit
+from fedtrain.contract import PATCH_THREADS, PatchExit
 from fedtrain.patch.errors import PatchError
 from fedtrain.patch.rebuild import rebuild_model
-
-MAX_THREADS = 4
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -30,7 +28,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if os.path.realpath(options.old) == os.path.realpath(new):
             _print_line("NEW_FOLDER is the old model's folder; choose another")
             return 2
-        threads = min(os.cpu_count() or 1, MAX_THREADS)
+        threads = min(os.cpu_count() or 1, PATCH_THREADS)
         rebuild_model(
             options.old, new, patches, options.digest, threads, flush=not options.no_flush
         )

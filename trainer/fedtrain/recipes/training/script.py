@@ -30,6 +30,7 @@ from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
 from fedtrain.participant import devices, seeds
+from fedtrain.participant.round import trust_frozen_base
 from fedtrain.recipes.data import DataOptions, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
 from fedtrain.recipes.data.counts import WARNING
@@ -194,6 +195,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
         evaluate=evaluate if evaluates else None,
         files=files,
     ):
+        trust_frozen_base(rnd)
         seeds.reseed(rnd.seed)  # sharded ranks must drop the same layers, if the model drops any
         train_round(rnd)
 
