@@ -78,6 +78,11 @@ def fetch(
     return outcomes[0]
 
 
+def fetch_unchecked(name: str, revision: str | None) -> Path:
+    """Like `fetch`, but neither hash the files nor check that all have arrived."""
+    return _download(name, revision, None, contract.BASE_FILES)
+
+
 def fetch_without_weights(name: str, temporary: Path) -> Path:
     """The folder with a model's config and tokenizer. Raises FetchError.
 

@@ -1,8 +1,11 @@
 """Merges an adapter into its base model, for `fedtrain export --merge`.
 
 The result is a whole model, which `from_pretrained` and inference servers open without PEFT. The
-merge runs on the CPU in fp32, so it needs four bytes of memory for each parameter. An adapter
-that was trained on quantized weights is merged into their dequantized values.
+merge runs on the CPU in fp32. An adapter that was trained on quantized weights is merged into their
+dequantized values.
+
+Plain LoRA is merged in blocks from the base model's files, see `merge_plan`. For any other adapter,
+PEFT merges the whole model, which takes four bytes of memory for each parameter.
 
 A model that is whole already is saved again by Transformers, which gives its tensors the names and
 shapes of the original checkpoints. For some architectures, these differ from those in memory.
@@ -13,7 +16,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -40,11 +43,14 @@ from fedtrain.files import (
     older_readers,
 )
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE, MERGEABLE_QUANTIZATIONS
+from fedtrain.files.layout import TensorFileError
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.tensorfile import read_text
 from fedtrain.hf import base_tokenizer
+from fedtrain.hf.merge_blocks import BlockMerger
+from fedtrain.hf.merge_plan import find_different, plan_merge
 from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."
@@ -69,10 +75,20 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
         plain, name, revision = Path(place), base, None
         export.export(folder, plain, base=base)
         if CONFIG_FILE in manifest.files:
-            adapted = _load(plain, manifest, base)
-            _compare_frozen(adapted, folder)
-            _save(_merge_layers(adapted), out, dtype)
-            config = adapted.active_peft_config
+            config = _read_adapter_config(plain)
+            expected = base_fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
+            # Otherwise the training has pinned the base model.
+            is_unpinned = base is not None or config.revision is None
+
+            def check_base() -> None:
+                if is_unpinned:
+                    _check_base(config.base_model_name_or_path, manifest)
+
+            if not _merge_files(plain, config, expected, check_base, out, dtype):
+                adapted = _load(plain, config)
+                check_base()
+                _compare_frozen(adapted, expected)
+                _save(_merge_layers(adapted), out, dtype)
             name, revision = config.base_model_name_or_path, config.revision
         else:
             _save(_load_whole(plain), out, dtype)
@@ -110,12 +126,16 @@ def _save(model: Any, out: Path, dtype: str) -> None:
     _separate_t5_head(model)
     # Unlike `to`, these leave complex buffers alone, of which Llama 4 has one.
     (model.bfloat16() if dtype == "bf16" else model.float()).save_pretrained(out)
+    _rewrite_config(out)
+    # safetensors ignores the umask, so a server that runs as another user could not read them.
+    for weights in out.glob("*.safetensors"):
+        shutil.copymode(out / "config.json", weights)
+
+
+def _rewrite_config(out: Path) -> None:
     config = out / "config.json"
     texts = older_readers.rewrite_texts({config.name: config.read_text(encoding="utf-8")})
     config.write_text(texts[config.name], encoding="utf-8")
-    # safetensors ignores the umask, so a server that runs as another user could not read them.
-    for weights in out.glob("*.safetensors"):
-        shutil.copymode(config, weights)
 
 
 def _separate_t5_head(model: Any) -> None:
@@ -143,8 +163,7 @@ def _find_folder(name: str, revision: str | None) -> Path:
     return Path(found[0]).parent
 
 
-def _load(adapter: Path, manifest: Manifest, base: str | None) -> Any:
-    """The PeftModel for an exported adapter. Raises ValueError if its base model is another one."""
+def _read_adapter_config(adapter: Path) -> Any:
     config: Any = peft.PeftConfig.from_pretrained(str(adapter))
     name = config.base_model_name_or_path
     if not name:
@@ -153,6 +172,83 @@ def _load(adapter: Path, manifest: Manifest, base: str | None) -> Any:
         raise ValueError(f"an adapter of type {config.peft_type.value} cannot be merged")
     if (pointer := git_lfs.find_pointer(Path(name))) is not None:
         raise ValueError(f"{name}: {pointer}")
+    return config
+
+
+def _merge_files(
+    adapter: Path,
+    config: Any,
+    expected: base_fingerprint.Fingerprint,
+    check_base: Callable[[], None],
+    out: Path,
+    dtype: str,
+) -> bool:
+    """Merge in blocks of rows, or return False if this adapter needs the whole model for that."""
+    files = _find_weights(config.base_model_name_or_path, config.revision)
+    if files is None or not (adapter / BASE_CONFIG_FILE).exists():
+        return False
+    declared = transformers.AutoConfig.from_pretrained(files, trust_remote_code=False)
+    settings, recorded = _read_trained_config(adapter)
+    is_usual = settings.architectures == declared.architectures and not settings.is_encoder_decoder
+    if not is_usual or getattr(declared, "quantization_config", None) is not None:
+        return False
+    quantization = _read_quantization(recorded)
+    if quantization is not None and not quantization.load_in_4bit:
+        return False
+    with (
+        open_model(files, links=True) as base,
+        open_model(adapter / export.ADAPTER_FILE) as factors,
+    ):
+        plan = plan_merge(config, factors, base, expected)
+        if plan is None or bool(plan.quantized) != (quantization is not None):
+            return False
+        check_base()
+        if different := find_different(base, plan):
+            raise _explain_difference(different)
+        merger = BlockMerger(plan, base, factors, quantization, settings.dtype or torch.float32)
+        out.mkdir(parents=True, exist_ok=True)
+        # The files appear only once all are whole.
+        with tempfile.TemporaryDirectory(prefix=".merging-", dir=out) as name:
+            _save_blocks(merger, settings, files, Path(name), dtype)
+            for file in Path(name).iterdir():
+                file.replace(out / file.name)
+    return True
+
+
+def _find_weights(name: str, revision: str | None) -> Path | None:
+    """The folder with a base model's safetensors files, or None if loading it has to say more."""
+    try:
+        folder = Path(name) if os.path.isdir(name) else hub_download.fetch_unchecked(name, revision)
+        open_model(folder, links=True).close()
+    except (hub_download.FetchError, TensorFileError):
+        return None
+    return folder
+
+
+def _save_blocks(merger: BlockMerger, settings: Any, base: Path, out: Path, dtype: str) -> None:
+    kind = torch.bfloat16 if dtype == "bf16" else torch.float32
+    merger.write(out, kind)
+    for part in (settings, *(getattr(settings, name, None) for name in settings.sub_configs)):
+        if part is not None:
+            part.dtype = kind
+    settings.save_pretrained(out)
+    _rewrite_config(out)
+    if (base / "generation_config.json").is_file():
+        shutil.copyfile(base / "generation_config.json", out / "generation_config.json")
+
+
+def _read_trained_config(adapter: Path) -> tuple[Any, dict[str, Any] | None]:
+    """The base model's config as the script changed it, and apart from that its quantization."""
+    # Transformers has its own way to write an infinite number, as Mamba's configs have one.
+    trained, _ = transformers.PreTrainedConfig.get_config_dict(adapter / BASE_CONFIG_FILE)
+    recorded = trained.pop("quantization_config", None)
+    trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
+    return transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained), recorded
+
+
+def _load(adapter: Path, config: Any) -> Any:
+    """The PeftModel for an exported adapter. Raises ValueError if its base model does not fit."""
+    name = config.base_model_name_or_path
     model, random = _load_base(adapter, config)
     with open_model(adapter / export.ADAPTER_FILE) as file:
         trained = set(file.tensors)
@@ -162,8 +258,6 @@ def _load(adapter: Path, manifest: Manifest, base: str | None) -> Any:
     expected = peft.get_peft_model_state_dict(adapted, save_embedding_layers=False)
     if odd := sorted(trained ^ expected.keys()):
         raise ValueError(f"the adapter does not fit {name}: only one of them has {odd[0]!r}")
-    if base is not None or config.revision is None:  # Otherwise the training has pinned it.
-        _check_base(name, manifest)
     return adapted
 
 
@@ -178,12 +272,8 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
         compat.require_version("transformers", "5.24", "merges into MXFP4 weights wrongly")
     quantization = None
     if (adapter / BASE_CONFIG_FILE).exists():
-        # Transformers has its own way to write an infinite number, as Mamba's configs have one.
-        trained, _ = transformers.PreTrainedConfig.get_config_dict(adapter / BASE_CONFIG_FILE)
-        recorded = trained.pop("quantization_config", None)
+        settings, recorded = _read_trained_config(adapter)
         quantization = None if stored else _read_quantization(recorded)
-        trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
-        settings = transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained)
     kind = _find_class(settings)
     load = partial(
         kind.from_pretrained, name, config=settings, ignore_mismatched_sizes=True, **options
@@ -251,20 +341,23 @@ def _check_base(name: str, manifest: Manifest) -> None:
         raise ValueError(f"{name} has the digest {found}, not {wanted} as in training")
 
 
-def _compare_frozen(adapted: Any, folder: Path) -> None:
+def _compare_frozen(adapted: Any, expected: base_fingerprint.Fingerprint) -> None:
     """Raise ValueError unless the frozen tensors are those that the adapter was trained on.
 
     The files' digest cannot show that, because a script may change the model after loading it.
     """
-    expected = base_fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
     found = take_fingerprint(find_base_parameters(adapted, ()), SingleRank())
     for name in sorted(found.keys() & expected.keys()):
         if not found[name].matches(expected[name]):
-            raise ValueError(
-                f"{name!r} of the base model differs from the tensor that the adapter was trained "
-                "on; name the right model with --base, or if the script changed it, export without "
-                "--merge and load the adapter on the model as the script builds it"
-            )
+            raise _explain_difference(name)
+
+
+def _explain_difference(name: str) -> ValueError:
+    return ValueError(
+        f"{name!r} of the base model differs from the tensor that the adapter was trained on; name "
+        "the right model with --base, or if the script changed it, export without --merge and load "
+        "the adapter on the model as the script builds it"
+    )
 
 
 def _merge_layers(adapted: Any) -> Any:

@@ -15,7 +15,7 @@ from torch.nn import functional
 
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.heads import select_inputs
-from fedtrain.recipes.training.mapped_weights import widen_weights
+from fedtrain.recipes.training.mapped_weights import convert_weights
 
 _LOGIT_SCALE = 15.0
 
@@ -41,7 +41,8 @@ def initialize_head(model: Any, tokenizer: Any) -> None:
     labels = list(model.config.id2label.values())
     if not layers or layers[-1].bias is None or layers[-1].out_features != len(labels):
         return
-    widen_weights(model, model.parameters(), model.device)
+    # Nothing is frozen yet, even if the model is going to get an adapter.
+    convert_weights(model, model.parameters(), model.device, model.config.dtype)
     layer, inputs = layers[-1], list[torch.Tensor]()
     with layer.register_forward_pre_hook(lambda _, given: inputs.append(given[0].float())):
         for record in tokenize_names(labels, tokenizer):

@@ -43,8 +43,8 @@ def load_pretrained(
         kind: What the recipe needs, for errors; such as "a causal language model".
         bf16: Whether the device computes in bfloat16.
         frozen: Whether the weights will stay as they are. Only then are they kept in bfloat16,
-            which would round small steps away. Otherwise, with `fsdp`, they get their dtype only
-            from `place_model`.
+            which would round small steps away. With `fsdp`, they get their dtype only from
+            `place_model`.
         options: Further arguments of `from_pretrained`.
 
     Raises:
@@ -53,7 +53,7 @@ def load_pretrained(
     """
     dtype = torch.bfloat16 if bf16 and frozen else torch.float32
     options |= NO_CODE | (_build_4bit_options(dtype) if tuning.quantization else {})
-    mapping = keep_mapped(folder) if tuning.fsdp and not frozen else contextlib.nullcontext()
+    mapping = keep_mapped(folder, dtype) if tuning.fsdp else contextlib.nullcontext()
     with explain_failure(kind), mapping:
         model, report = auto_class.from_pretrained(
             folder, dtype=dtype, use_safetensors=True, output_loading_info=True, **options

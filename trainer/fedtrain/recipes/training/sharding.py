@@ -7,7 +7,7 @@ from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 
 from fedtrain import compat
-from fedtrain.recipes.training.mapped_weights import widen_weights
+from fedtrain.recipes.training.mapped_weights import convert_weights
 
 # Autocast rounds a block's inputs where that is safe, so FSDP leaves them as they are.
 _MIXED = MixedPrecisionPolicy(torch.bfloat16, torch.float32, cast_forward_inputs=False)
@@ -25,7 +25,7 @@ def place_model(model: Any, device: torch.device, *, sharded: bool, bf16: bool) 
     if sharded:
         _shard_model(model, device, _MIXED if is_mixed else MixedPrecisionPolicy())
     else:
-        widen_weights(model, model.parameters(), device)
+        convert_weights(model, model.parameters(), device)
         model.to(device)
     return torch.autocast(device.type, torch.bfloat16 if is_mixed else None, enabled=is_mixed)
 
@@ -45,7 +45,7 @@ def _shard_model(model: Any, device: torch.device, policy: MixedPrecisionPolicy)
     # Inner modules come first, and the model itself gets the parameters that are left.
     for module in reversed(list(model.modules())):
         if module is model or (type(module).__name__ in blocks and _is_block(module, head)):
-            widen_weights(model, module.parameters(), device)
+            convert_weights(model, module.parameters(), device)
             fully_shard(module, mesh=mesh, reshard_after_forward=True, mp_policy=policy)
 
 
