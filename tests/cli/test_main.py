@@ -168,10 +168,8 @@ def test_the_message_about_an_unknown_name_also_mentions_folders(
     ("parameters", "words"), [("1000", "less than 0.1 s per round"), ("700B", " h ")]
 )
 def test_the_aggregators_time_has_a_suitable_unit(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, parameters: str, words: str
+    capsys: pytest.CaptureFixture[str], parameters: str, words: str
 ) -> None:
-    # The unit would otherwise depend on how fast this machine hashes.
-    monkeypatch.setattr("fedoperator.cli.commands.plan.measure_hash_rate", lambda: 1e9)
     main.main(["plan", str(EXAMPLE), "--parameters", parameters])
     (line,) = (s for s in capsys.readouterr().out.splitlines() if s.startswith("aggregator"))
     assert words in line

@@ -164,3 +164,10 @@ def test_a_recipe_with_labels_needs_a_job_to_add_up_each_evaluation(build, jobs)
     recipe = build(data={"files": ["train.*"], "holdOut": 0.1})
     spec = TrainingSpec.model_validate(a_spec(3) | recipe | {"rounds": 2, "evaluation": {}})
     assert estimate.build_forecast(spec, "notes", None).pods.get(Role.SCORE, 0) == jobs
+
+
+def test_resident_pods_count_as_trainers_even_if_they_begin_with_an_evaluation() -> None:
+    evaluation = {"by": "Participants", "baselines": ["Initial"]}
+    spec = spec_of(3, rounds=4, pods="Resident", evaluation=evaluation)
+    pods = estimate.build_forecast(spec, "digits", None).pods
+    assert (pods[Role.TRAIN], pods[Role.EVALUATE]) == (3, 0)

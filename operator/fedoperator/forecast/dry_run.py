@@ -141,7 +141,10 @@ class _Simulation:
     def _create(self, workload: Workload) -> None:
         key = workload.key
         if workload.site is None:
-            self.pods.setdefault(key.round, Counter())[key.role] += workload.nodes
+            # A participant's resident pods go on to train, even if they begin with an evaluation.
+            trains = workload.resident and key.participant in self.training.spec.by_name
+            role = Role.TRAIN if trains and not self.training.spec.only_evaluates else key.role
+            self.pods.setdefault(key.round, Counter())[role] += workload.nodes
             self.created.append(workload)
             self.live[key] = workload
         self.workloads[key] = WorkloadStatus(

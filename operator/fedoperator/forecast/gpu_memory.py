@@ -86,6 +86,11 @@ def estimate_peak(model: ModelShape, setup: Setup) -> int:
     return round(step.count_weights() + (step.train() if setup.trains else step.evaluate()))
 
 
+def count_trained(model: ModelShape, setup: Setup) -> int:
+    """The parameters that a step changes. Raises UnknownModelError if LoRA has unusual targets."""
+    return _Step(model, setup).trained
+
+
 class _Step:
     def __init__(self, model: ModelShape, setup: Setup) -> None:
         self.model, self.setup = model, setup

@@ -2,22 +2,20 @@
 
 import argparse
 import dataclasses
-import time
+import math
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from blake3 import blake3
-
 from fedoperator.api import rank_warnings
-from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.plan import (
     base_config,
     capacity,
+    costs,
     disks,
     gpus,
     line,
@@ -28,23 +26,25 @@ from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
-from fedoperator.forecast import estimate, transfers
+from fedoperator.forecast import estimate, round_time, site_costs, transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.rounds import admission
 from fedoperator.runtime import roster_terms
-from fedtrain.contract import Role
+from fedtrain.contract import AGGREGATOR_THREADS, Role
 
 DESCRIPTION = """\
 Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round,
-space on the exchange volume, and the aggregator's memory and time. With --cluster, also check
-whether the cluster can provide them. With --line, also estimate how long a site's transfers take,
-and which spec.compression would shorten them. With a privacy budget, compare local and shared
-noise. For a recipe on GPUs, estimate from the base model's config.json whether it fits their
-memory, and what to change if not. Pod counts and sizes assume that no pod fails and that the
-training does not stop early."""
+space on the exchange and scratch volumes, host memory, and the aggregator's memory and time. With
+--cluster, also check whether the cluster can provide them. With --line, also estimate how long a
+site's transfers take, and which spec.compression would shorten them. With --tokens-per-second or a
+recipe's duration, estimate the share of time that the GPUs compute. With a privacy budget, compare
+local and shared noise. For a recipe, the sizes come from the base model's config.json, which also
+tells whether it fits the GPUs' memory, and what to change if not. Pod counts and sizes assume that
+no pod fails and that the training does not stop early."""
 
 EXIT_INSUFFICIENT = 3
+_NOTICEABLE_SECONDS = 10
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -101,6 +101,25 @@ def add_parser(commands: parsing.Commands) -> None:
         help="speed of the slowest site's network connection in each direction, e.g. 50Mbit",
     )
     plan.add_argument(
+        "--disk",
+        metavar="SPEED",
+        type=costs.parse_disk_speed,
+        help="speed of the scratch and exchange volumes, e.g. 3GB/s (default: 1GB/s)",
+    )
+    plan.add_argument(
+        "--tokens-per-second",
+        metavar="N",
+        type=costs.parse_token_speed,
+        help="training speed of the slowest participant, as `fedtrain watch` shows it; records are "
+        "taken to have maxLength tokens",
+    )
+    plan.add_argument(
+        "--data-size",
+        metavar="SIZE",
+        type=costs.parse_size,
+        help="uncompressed text of the largest participant, e.g. 50GB, to size its token cache",
+    )
+    plan.add_argument(
         "--patients",
         metavar="N",
         type=int,
@@ -134,16 +153,20 @@ def run(options: argparse.Namespace) -> int:
     name = document["metadata"].get("name") or "training"
     sized = None if base_config.holds_only_config(spec, options.model) else options.model
     model = model_size.resolve(spec, sized, options.parameters, dict(options.claim))
+    base = base_config.find_shape(spec, options.model, dict(options.claim))
+    if model is None or model_size.is_base_only(spec, model, sized):
+        model = model_size.derive(spec, base.shape)
     if spec.only_evaluates and (options.patients is not None or options.line is not None):
         raise UsageError("--patients and --line are about training, but rounds: 0 only evaluates")
     private = privacy.plan_local_steps(spec, options)
     roster = privacy.read_roster(spec, options.roster)
     noise = privacy.compare_noise(spec, roster)
     over_line = _plan_line(spec, model, options.line)
-    on_gpus = gpus.plan_gpus(spec, options)
-    remainders = None
+    on_gpus = gpus.plan_gpus(spec, options, base)
+    remainders = site = None
     if model is not None and not spec.only_evaluates:
         remainders = transfers.estimate_remainders(spec, model)
+        site = site_costs.estimate_site(spec, model, base.shape, options.data_size)
     namespace = options.namespace or document["metadata"].get("namespace")
     seen, installed = None, None
     if for_cluster:
@@ -155,6 +178,15 @@ def run(options: argparse.Namespace) -> int:
         namespace = server.namespace
     defaults = installed.defaults if installed else BUILT_IN
     needs = estimate.build_forecast(spec, name, model, defaults)
+    disk = options.disk or round_time.USUAL_DISK
+    timing = None
+    if seconds := costs.time_training(spec, options.tokens_per_second):
+        if model is not None and site is not None:
+            timing = round_time.estimate_round(
+                spec, needs, model, site, training=seconds, disk=disk, line=over_line
+            )
+        elif options.tokens_per_second and model is None:
+            raise UsageError(f"--tokens-per-second needs the model's size; {model_size.UNKNOWN}")
     training = Training(
         name=name, namespace=namespace or "default", uid="00000000", generation=1, spec=spec
     )
@@ -164,6 +196,8 @@ def run(options: argparse.Namespace) -> int:
         *gpus.find_shortfalls(on_gpus),
     ]
     remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
+    if site is not None:
+        remarks += costs.warn_of_short_grace(spec, site, disk)
     if spec.strategy.is_custom:
         remarks.append("not counted: your strategy's slots, each of which is as large as the model")
     if seen is not None:
@@ -174,7 +208,14 @@ def run(options: argparse.Namespace) -> int:
             missing += [problem.message for problem in admission.find_problems(pinned, defaults)]
         remarks += [*seen.remarks, *disks.list_unchecked(training, seen.layout)]
     if options.output == "json":
-        sections = {"privacy": private, "noise": noise, "line": over_line, "remainders": remainders}
+        sections = {
+            "privacy": private,
+            "noise": noise,
+            "line": over_line,
+            "remainders": remainders,
+            "site": site,
+            "round": timing,
+        }
         extra: dict[str, Any] = {
             name: dataclasses.asdict(one) for name, one in sections.items() if one is not None
         }
@@ -184,11 +225,14 @@ def run(options: argparse.Namespace) -> int:
             extra["gpu_memory"] = [dataclasses.asdict(one) for one in on_gpus]
         parsing.print_json({**_to_json(needs), **extra, "missing": missing, "remarks": remarks})
     else:
+        lacks_line = over_line is None and any(one.site for one in spec.participants)
         output = [
-            *format_plan(training, needs, measure_hash_rate()),
+            *format_plan(training, needs, disk),
             *gpus.format_gpus(on_gpus),
+            *(costs.format_site(spec, site, disk) if site else ()),
             *(line.format_remainders(remainders) if remainders else ()),
             *(line.format_line(over_line) if over_line else ()),
+            *(costs.format_round(timing, lacks_line=lacks_line) if timing else ()),
             *privacy.format_privacy(spec, private, noise),
             *remarks,
         ]
@@ -198,8 +242,8 @@ def run(options: argparse.Namespace) -> int:
     return EXIT_INSUFFICIENT if missing else 0
 
 
-def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[str]:
-    """The lines that `fedtrain plan` prints. rate: bytes that one core hashes in a second."""
+def format_plan(training: Training, needs: Forecast, disk: float) -> Iterator[str]:
+    """The lines that `fedtrain plan` prints. disk: bytes per second of the exchange volume."""
     spec = training.spec
     participants = pluralize(len(spec.participants), "participant")
     if spec.only_evaluates:
@@ -215,7 +259,7 @@ def format_plan(training: Training, needs: Forecast, rate: float) -> Iterator[st
     yield f"            {_format_resources(needs.per_round_resources)} requested per round"
     if spec.stop is not None:
         yield "            spec.stop may end the training early"
-    yield from _format_sizes(training, needs, rate)
+    yield from _format_sizes(training, needs, disk)
 
 
 def _format_evaluation(needs: Forecast) -> Iterator[str]:
@@ -239,7 +283,7 @@ def _plan_line(
     return transfers.estimate_line(spec, model, speed)
 
 
-def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[str]:
+def _format_sizes(training: Training, needs: Forecast, disk: float) -> Iterator[str]:
     if needs.moved is None or needs.model_bytes is None or needs.update_bytes is None:
         yield f"model       size unknown; {model_size.UNKNOWN}"
         return
@@ -263,14 +307,20 @@ def _format_sizes(training: Training, needs: Forecast, rate: float) -> Iterator[
     peak, end = format_bytes(needs.peak), format_bytes(needs.end)
     yield f"exchange    {peak} at peak{size}, {end} at the end"
     assert needs.memory is not None
-    cores = aggregator_cores(spec)
-    hashed = needs.moved.read[Role.AGGREGATE] + needs.moved.written[Role.AGGREGATE]
-    seconds = hashed / rate / cores
+    cores = round_time.count_aggregator_cores(spec)
+    seconds = round_time.time_aggregation(spec, needs, disk)
     yield (
         f"aggregator  {format_bytes(needs.memory)} of memory, {_format_estimate(seconds)} per "
-        f"round ({cores:g} core{'s' * (cores > 1)} hashing at this machine's "
-        f"{rate / 1e9:.1f} GB/s per core)"
+        f"round with {cores:g} core{'s' * (cores != 1)} and a volume of {disk / 1e9:.3g} GB/s"
     )
+    useful = round_time.count_useful_cores(needs, disk)
+    if useful > cores and seconds > _NOTICEABLE_SECONDS:
+        shards = math.ceil(useful / AGGREGATOR_THREADS)
+        split = f" and aggregation.shards: {shards}" if shards > 1 else ""
+        yield (
+            f"            to keep up with the volume, set aggregation.resources.requests.cpu: "
+            f"{math.ceil(useful / shards)}{split}"
+        )
 
 
 def _format_estimate(seconds: float) -> str:
@@ -278,22 +328,6 @@ def _format_estimate(seconds: float) -> str:
     if seconds < 0.1:
         return "less than 0.1 s"
     return f"about {format_duration(seconds)}".replace("\N{NO-BREAK SPACE}", " ")
-
-
-def aggregator_cores(spec: TrainingSpec) -> float:
-    """Total cores of the aggregator pods, counting one for a pod without a CPU limit."""
-    given = spec.aggregation.resources
-    limit = (given.limits or {}).get("cpu") if given else None
-    each = float(parse_quantity(limit)) if limit is not None else 1.0
-    return max(each, 0.1) * spec.aggregation.shards
-
-
-def measure_hash_rate() -> float:
-    """Measure this machine's BLAKE3 throughput in bytes per second and core. Hashing dominates an
-    aggregation as long as the exchange volume can keep up with it."""
-    block, started = bytes(16 * 2**20), time.perf_counter()
-    blake3(block).digest()
-    return len(block) / (time.perf_counter() - started)
 
 
 def _format_by_role(counts: Mapping[Role, int]) -> str:

@@ -3,17 +3,41 @@
 import json
 import tempfile
 from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
-from fedoperator.forecast.model_shape import UnknownModelError
+from fedoperator.forecast.model_shape import ModelShape, UnknownModelError, read_shape
 from fedtrain.common import installation
 
 _FILE = "config.json"
 _HUB_SECONDS = 10.0
 _LOCAL_COPY = f"pass --model with a folder that has the base model's {_FILE}"
+
+
+@dataclass(frozen=True, slots=True)
+class BaseShape:
+    """The shape of a recipe's base model, or why it is `unknown`."""
+
+    shape: ModelShape | None = None
+    unknown: str = ""
+
+    def require(self) -> ModelShape:
+        if self.shape is None:
+            raise UnknownModelError(self.unknown)
+        return self.shape
+
+
+def find_shape(spec: TrainingSpec, given: Path | None, claims: Mapping[str, Path]) -> BaseShape:
+    """Raises UsageError if a local config.json is broken."""
+    if spec.recipe is None:
+        return BaseShape()
+    try:
+        return BaseShape(read_shape(read_config(spec, given, claims)))
+    except UnknownModelError as error:
+        return BaseShape(unknown=str(error))
 
 
 def read_config(

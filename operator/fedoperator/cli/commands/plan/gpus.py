@@ -13,7 +13,7 @@ from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.forecast import gpu_fit
 from fedoperator.forecast.gpu_fit import GIB, Verdict
 from fedoperator.forecast.gpu_memory import Setup, estimate_peak
-from fedoperator.forecast.model_shape import ModelShape, UnknownModelError, read_shape
+from fedoperator.forecast.model_shape import ModelShape, UnknownModelError
 
 USUAL_CARDS = (24 * GIB, 40 * GIB, 48 * GIB, 80 * GIB)
 _MOST_REMEDIES = 3
@@ -55,7 +55,9 @@ def parse_memory(text: str) -> tuple[str | None, int]:
     return match[1], size
 
 
-def plan_gpus(spec: TrainingSpec, options: argparse.Namespace) -> list[GpuPlan]:
+def plan_gpus(
+    spec: TrainingSpec, options: argparse.Namespace, base: base_config.BaseShape
+) -> list[GpuPlan]:
     """A plan for each group of a recipe's participants that ask for GPUs, or have --gpu-memory."""
     cards: dict[str | None, int] = dict(options.gpu_memory)
     if spec.recipe is None:
@@ -74,7 +76,7 @@ def plan_gpus(spec: TrainingSpec, options: argparse.Namespace) -> list[GpuPlan]:
     if not groups:
         return []
     try:
-        model = read_shape(base_config.read_config(spec, options.model, dict(options.claim)))
+        model = base.require()
         return [_plan_group(model, *key, names) for key, names in groups.items()]
     except UnknownModelError as error:
         return [

@@ -25,10 +25,10 @@ def format_line(line: LineForecast) -> Iterator[str]:
     speed = f"{line.bits_per_second / 1e6:g} Mbit/s"
     yield f"line        {_format_transfers(line.current)} per site and round at {speed}"
     if line.first_seconds > line.current.seconds:
-        first = _format_seconds(line.first_seconds)
+        first = format_seconds(line.first_seconds)
         yield f"            {first} in a site's first round, which downloads the whole model"
     if line.final_seconds is not None:
-        final, size = _format_seconds(line.final_seconds), format_bytes(line.current.down)
+        final, size = format_seconds(line.final_seconds), format_bytes(line.current.down)
         yield f"            {final} ({size} down) for the final model"
     for one in line.faster:
         fields = {"codec": one.codec, "download": one.download}
@@ -48,8 +48,8 @@ def format_remainders(remainders: Remainders) -> Iterator[str]:
 
 def _format_transfers(transfers: Transfers) -> str:
     down, up = format_bytes(transfers.down), format_bytes(transfers.up)
-    return f"{_format_seconds(transfers.seconds)} ({down} down, {up} up)"
+    return f"{format_seconds(transfers.seconds)} ({down} down, {up} up)"
 
 
-def _format_seconds(seconds: float) -> str:
+def format_seconds(seconds: float) -> str:
     return format_duration(seconds).replace("\N{NO-BREAK SPACE}", " ")

@@ -5,14 +5,17 @@ import json
 import re
 import struct
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands import export
 from fedoperator.common.errors import UsageError
-from fedoperator.forecast import file_sizes
+from fedoperator.forecast import file_sizes, gpu_fit
 from fedoperator.forecast.file_sizes import ModelSize
+from fedoperator.forecast.gpu_memory import count_trained
+from fedoperator.forecast.model_shape import ModelShape, UnknownModelError
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE, SCHEMA_FILE
 
 _HEADER_LIMIT = 100 * 2**20
@@ -44,6 +47,26 @@ def resolve(
     if given is None and claim in claims:
         option, given = f"--claim {claim}", claims[claim] / (spec.model.path or "")
     return None if given is None else read(given, spec, option)
+
+
+def derive(spec: TrainingSpec, shape: ModelShape | None) -> ModelSize | None:
+    """The size of what a recipe trains, from the shape of its base model, if that tells it."""
+    if shape is None or spec.recipe is None or spec.recipe.freeze_base:
+        return None
+    setups = {gpu_fit.describe_setup(spec, party) for party in spec.parties}
+    if spec.adapters is not None and spec.adapters.rank is not None:
+        setups = {replace(setup, rank=spec.adapters.rank) for setup in setups}
+    try:
+        return file_sizes.from_count(max(count_trained(shape, setup) for setup in setups))
+    except UnknownModelError:
+        return None  # The plan then says that the size is unknown, and how to give it.
+
+
+def is_base_only(spec: TrainingSpec, model: ModelSize, given: Path | None) -> bool:
+    """Whether --model is the base of a recipe that trains an adapter, and so is not exchanged."""
+    if spec.recipe is None or spec.adapters is None or given is None:
+        return False
+    return not any("lora_" in tensor.name for tensor in model.tensors)
 
 
 def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:

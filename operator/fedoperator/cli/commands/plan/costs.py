@@ -1,0 +1,120 @@
+"""The lines of `fedtrain plan` about a participant's disks and memory, and the time of a round."""
+
+import argparse
+import math
+import re
+from collections.abc import Iterator
+
+from fedoperator.api.base import parse_duration
+from fedoperator.api.training import TrainingSpec
+from fedoperator.cli.commands.plan.line import format_seconds
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes, join_first, pluralize
+from fedoperator.forecast import round_time
+from fedoperator.forecast.round_time import RoundTime
+from fedoperator.forecast.site_costs import SiteCosts
+
+_INDENT = " " * 12
+_DEFAULT_GRACE_SECONDS = 30  # Kubernetes' own
+
+
+def parse_size(text: str) -> int:
+    """The bytes in an option like 50GB or 1.5TiB."""
+    match = re.fullmatch(r"(?i)([0-9]{1,9}(?:\.[0-9]{1,9})?) ?([kMGT])(i?)B?", text)
+    size = 0
+    if match:
+        power = "kmgt".index(match[2].lower()) + 1
+        size = round(float(match[1]) * (1024 if match[3] else 1000) ** power)
+    if size < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a size; use a value like 500MB or 50GB")
+    return size
+
+
+def parse_disk_speed(text: str) -> int:
+    """The bytes per second in an option like 3GB/s. A small b would mean bits."""
+    try:
+        if "b" not in text:
+            return parse_size(text.removesuffix("/s"))
+    except argparse.ArgumentTypeError as error:
+        raise _refuse_speed(text) from error
+    raise _refuse_speed(text)
+
+
+def _refuse_speed(text: str) -> argparse.ArgumentTypeError:
+    return argparse.ArgumentTypeError(
+        f"{text!r} is not a speed in bytes per second; use a value like 250MB/s or 3GB/s"
+    )
+
+
+def parse_token_speed(text: str) -> float:
+    """The tokens per second in an option like 850.5 or 50k."""
+    match = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(k?)", text)
+    speed = float(match[1]) * (1000 if match[2] else 1) if match else 0
+    if not speed:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a speed; use a value like 850 or 50k")
+    return speed
+
+
+def time_training(spec: TrainingSpec, tokens_per_second: float | None) -> float | None:
+    """The seconds of a round's steps, if the manifest and the option tell them."""
+    recipe = spec.recipe
+    if recipe is not None and recipe.duration is not None:
+        return parse_duration(recipe.duration).total_seconds()
+    if tokens_per_second is None:
+        return None
+    if recipe is None or recipe.steps is None:
+        raise UsageError("--tokens-per-second needs spec.recipe.steps, to count a round's tokens")
+    return recipe.steps * recipe.batch_size * recipe.max_length / tokens_per_second
+
+
+def format_site(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[str]:
+    if site.scratch:
+        saving = format_seconds(round_time.time_checkpoint(spec, site, disk))
+        assumed = "" if spec.recipe else ", if the script saves checkpoints and uses AdamW"
+        yield f"scratch     {format_bytes(site.scratch)} at peak for each participant{assumed}"
+        size = format_bytes(site.checkpoint)
+        yield f"{_INDENT}a checkpoint has {size}, and takes {saving} at {disk / 1e9:.3g} GB/s"
+    if site.token_cache is not None:
+        place = "more on scratch" if site.scratch else "in each pod"
+        yield f"tokens      about {format_bytes(site.token_cache)} {place}"
+    elif spec.recipe is not None:
+        yield "tokens      about twice the uncompressed text; pass its size as --data-size"
+    if site.models is not None:
+        base = f", and {format_bytes(site.base)} for the base model" if site.base else ""
+        yield f"site        {format_bytes(site.models)} for global models and updates{base}"
+    if site.host_memory and site.reader_memory and site.base:
+        yield (
+            f"host memory about {format_bytes(site.host_memory)} per pod with GPUs, and "
+            f"{format_bytes(site.reader_memory)} for each core while it reads the text"
+        )
+        yield f"{_INDENT}the base model's {format_bytes(site.base)} are only in the page cache"
+
+
+def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
+    training, idle = format_seconds(time.training), format_seconds(sum(time.idle.values()))
+    saving = pluralize(time.checkpoints, "checkpoint")
+    yield f"computing   {time.share:.1%} of the time: {training} of steps, {saving}, {idle} idle"
+    for name, seconds in time.idle.items():
+        yield f"{_INDENT}  {name}: {format_seconds(seconds)}"
+    if time.needed is None:
+        yield f"{_INDENT}no round of up to a day reaches {round_time.GOAL:.0%}"
+    else:
+        yield f"{_INDENT}{round_time.GOAL:.0%} needs rounds of {time.needed / 60:.0f} min"
+    if lacks_line:
+        yield f"{_INDENT}not counted: the sites' transfers; pass --line"
+
+
+def warn_of_short_grace(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[str]:
+    seconds = round_time.time_checkpoint(spec, site, disk)
+    names = []
+    for one in spec.participants:
+        grace = spec.trainer_for(one).termination_grace_period_seconds or _DEFAULT_GRACE_SECONDS
+        if one.has_scratch and seconds > grace:
+            names.append(one.name)
+    if names:
+        enough = 60 * math.ceil(2 * seconds / 60)  # leaves as much again for the current step
+        yield (
+            f"warning: a checkpoint takes {format_seconds(seconds)}, which is more than the grace "
+            f"period at {join_first(names, 3)}, so a preempted pod loses its latest steps; set "
+            f"trainer.terminationGracePeriodSeconds to {enough}"
+        )
