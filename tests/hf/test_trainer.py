@@ -465,3 +465,13 @@ def test_outside_a_federation_it_is_one_round(
     across(trainer)
     assert trainer.state.global_step == EVERY
     assert "trained on 26 samples" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("steps", "warns"), [(3, True), (7, False)])
+def test_a_round_that_covers_only_part_of_an_epoch_gets_a_warning(
+    north: Participant, monkeypatch: pytest.MonkeyPatch, steps: int, warns: bool
+) -> None:
+    logged: list[str] = []
+    monkeypatch.setattr("fedtrain.checkpoint.round_state.log_once", logged.append)
+    north.perform(each, north.trainer(**PLAIN_SGD, max_steps=steps), *north.tasks(1))
+    assert any("only part of an epoch" in line for line in logged) == warns

@@ -18,7 +18,7 @@ from fedoperator.runtime import local_commands
 from fedoperator.sites import results
 from fedoperator.sites.agent.ledger.location import Location
 from fedtrain.privacy import ledger
-from tests.support.releases import LATEST, unpack_release
+from tests.support.releases import LATEST, RELEASES, unpack_release
 from tests.support.sealing_commands import ABOUT, command
 from tests.support.sites.agent import FORGES, HURRIED, Agent
 from tests.support.sites.http_proxy import http_proxy
@@ -26,6 +26,8 @@ from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
+BEFORE_0_4 = RELEASES[4]
+"""It neither reports progress, nor charges private steps before they run."""
 TODAY, WITH_PATCHES, BEFORE_PATCHES = "today", "216ec15e", "5cb97011"
 ROUNDS = 2
 SCRIPT = """\
@@ -146,7 +148,7 @@ def test_a_training_runs_to_its_end(agent: str, gateway: str, tmp_path: Path) ->
 
 @pytest.mark.release
 def test_a_released_gateway_gets_no_record_of_progress(tmp_path: Path, monkeypatch) -> None:
-    released = unpack_release(LATEST, tmp_path / LATEST)
+    released = unpack_release(BEFORE_0_4, tmp_path / BEFORE_0_4)
     monkeypatch.setattr("benchmarks.harness.coordinator.PATHS", released)
     with (
         coordinating(tmp_path / "run") as gateway,
@@ -165,10 +167,10 @@ def test_a_released_gateway_gets_no_record_of_progress(tmp_path: Path, monkeypat
 @pytest.mark.parametrize(
     ("agent", "images", "killed", "charged"),
     [
-        (TODAY, (LATEST, LATEST), 1, [6, 6, 6]),
-        (TODAY, (LATEST, LATEST), 2, [6, 6, 6]),
-        (TODAY, (LATEST, TODAY), 2, [6, 3, 4]),
-        (LATEST, (TODAY, TODAY), 2, [6, 6, 6]),
+        (TODAY, (BEFORE_0_4, BEFORE_0_4), 1, [6, 6, 6]),
+        (TODAY, (BEFORE_0_4, BEFORE_0_4), 2, [6, 6, 6]),
+        (TODAY, (BEFORE_0_4, TODAY), 2, [6, 3, 4]),
+        (BEFORE_0_4, (TODAY, TODAY), 2, [6, 6, 6]),
     ],
 )
 def test_a_private_training_survives_a_kill(agent, images, killed, charged, tmp_path, capfd):
