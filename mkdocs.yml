@@ -68,6 +68,7 @@ nav:
     - Fine-tune a language model: tutorial/finetune.md
   - Without code:
     - Tune the recipe: how-to/recipe.md
+    - Train large models: how-to/large-models.md
     - Classify text or find entities: how-to/classify.md
   - With your own code:
     - Write a script: how-to/script.md
@@ -173,3 +174,4 @@ nav:
   - benchmarks/slow-networks.md
   - benchmarks/privacy.md
   - benchmarks/fine-tuning.md
+  - benchmarks/large-models.md
