@@ -115,3 +115,15 @@ def test_validate_warns_that_a_duration_without_scratch_reshuffles(plan, capsys)
     (line,) = (s for s in "".join(capsys.readouterr()).splitlines() if "reshuffles" in s)
     assert "south" in line
     assert "north" not in line
+
+
+def test_without_fsdp_one_rank_saves_and_each_loads_the_whole_model(plan):
+    told = read(plan, *SPEEDS, **ALL_WEIGHTS | {"recipe": {"duration": "1h"}})
+    assert told["round"]["checkpoint"] > 5 * 12 * WEIGHTS / 3e9
+    assert told["site"]["host_memory"] > 8 * 4 * WEIGHTS
+
+
+def test_a_recipe_on_cpus_is_planned_without_its_config(plan):
+    given = {"config": None, "trainer": {"image": "x"}}
+    code, output = plan.run("--claim", f"base={plan.folder}", **given)
+    assert (code, "size unknown" in output) == (0, True)

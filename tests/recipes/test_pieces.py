@@ -9,7 +9,7 @@ import random
 import pyarrow
 import pytest
 
-from fedtrain.errors import DataError
+from fedtrain.errors import DataError, TryAgain
 from fedtrain.recipes.data import DataOptions, file_digests, pieces, prepare_splits
 from fedtrain.recipes.data.tokenizing import TokenizePass
 from fedtrain.recipes.sft.encoder import ExampleEncoder
@@ -109,6 +109,32 @@ def test_only_a_changed_file_is_read_again_and_its_old_tokens_go(tmp_path, small
     assert len({piece.parent for piece in written}) == 1
     assert len({piece.parent for piece in list_pieces(tmp_path)}) == 3
     assert len({piece.parent for piece in before - list_pieces(tmp_path)}) == 1
+
+
+def test_pieces_of_two_versions_of_a_file_are_never_joined(tmp_path, small_pieces, monkeypatch):
+    (file := tmp_path / "a.jsonl").write_text(write_lines(100))
+    write = TokenizePass.write
+
+    def replace_in_the_third_piece(self, piece, *given):
+        if piece.stem == "2":
+            (tmp_path / "new").write_text(write_lines(90, seed=1))
+            (tmp_path / "new").replace(file)
+        return write(self, piece, *given)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TokenizePass, "write", replace_in_the_third_piece)
+        with pytest.raises(TryAgain, match="changed"):
+            read(tmp_path)
+    assert list(read(tmp_path)[0]) == list(read(tmp_path, "fresh")[0])
+
+
+@pytest.mark.promise
+def test_a_compressed_copy_of_a_table_has_the_same_people(tmp_path):
+    (tmp_path / "train.jsonl").write_text('{"text": "Visit  One"}\n')
+    (tmp_path / "train.csv").write_text("text\nVisit  One\n")
+    (tmp_path / "train.csv.gz").write_bytes(gzip.compress(b"text\nvisit one\n"))
+    records, _ = load(tmp_path, "train.*", private=True, one_record_per_patient=True)
+    assert records.list_patients().tolist() == [0, 0, 0]
 
 
 def test_people_are_numbered_in_a_single_pass(tmp_path, small_pieces):

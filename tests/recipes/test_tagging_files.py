@@ -2,6 +2,7 @@
 
 import csv
 import functools
+import gzip
 import io
 import json
 import re
@@ -148,6 +149,12 @@ FILES = {
 @pytest.mark.parametrize("name", FILES)
 def test_every_format_gives_the_same_records(load, name, options):
     assert load(name, FILES[name], **options) == EXPECTED
+
+
+@pytest.mark.parametrize("name", ["a.conll.gz", "a.txt.gz", "a.tsv.gz"])
+def test_a_conll_file_may_be_compressed(load, tmp_path, name):
+    (tmp_path / name).write_bytes(gzip.compress(b"a\tB-disease\nb\tI-disease\nc\tO\n"))
+    assert load(name, None) == ["[a b] c"]
 
 
 def test_parquet_has_lists_of_tokens_or_of_spans(load, tmp_path):

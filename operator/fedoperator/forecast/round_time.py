@@ -2,7 +2,7 @@
 
 A stage takes as long as its CPU work or its disk, whichever is slower, because the disk writes one
 piece while the next is computed. The CPU times are those of `python -m benchmarks.large_round` on a
-Xeon at 2 GHz. A participant's processes share the work, and it reads from the page cache.
+Xeon at 2 GHz. A participant reads from the page cache.
 """
 
 import math
@@ -124,6 +124,9 @@ def _count_aggregated(needs: Forecast) -> int:
 
 
 def _count_ranks(spec: TrainingSpec) -> int:
+    """The processes that share the work. Unless the model is sharded, rank 0 does all of it."""
+    if spec.recipe is None or not spec.recipe.fsdp:
+        return 1
     trainers = map(spec.trainer_for, spec.participants)
     return min((trainer.nodes or 1) * processes_per_node(trainer) for trainer in trainers)
 

@@ -69,7 +69,10 @@ def estimate_site(
         base = 2 * shape.count_parameters(with_head=True)
         ranks = max(processes_per_node(spec.trainer_for(one)) for one in spec.participants)
         # Loading and saving copy one tensor at a time, and the embedding is the largest.
-        host_memory = ranks * (_PROCESS_BYTES + 4 * shape.embedding)
+        copied = shape.embedding
+        if spec.recipe is not None and not spec.recipe.fsdp and spec.adapters is None:
+            copied = shape.count_parameters(with_head=True)  # Loading widens the whole model.
+        host_memory = ranks * (_PROCESS_BYTES + 4 * copied)
     return SiteCosts(
         scratch=scratch if has_scratch else 0,
         checkpoint=checkpoint if has_scratch else 0,

@@ -18,9 +18,14 @@ def is_compressed(path: PurePath) -> bool:
     return path.suffix.lower() in COMPRESSIONS
 
 
+def strip_compression(path: PurePath) -> PurePath:
+    """The name that a file has once it is decompressed."""
+    return path.with_suffix("") if is_compressed(path) else path
+
+
 def get_format(path: PurePath) -> str:
     """The extension that says what a file holds, which is `.jsonl` for `corpus.jsonl.gz` too."""
-    return (path.with_suffix("") if is_compressed(path) else path).suffix.lower()
+    return strip_compression(path).suffix.lower()
 
 
 def open_bytes(path: Path) -> io.BufferedReader:

@@ -28,7 +28,6 @@ from fedtrain.recipes.data.record_types import (
 JSON = (".jsonl", ".ndjson", ".json")
 DELIMITED = (".csv", ".tsv")
 TEXT = (".txt", ".md")
-_COMPRESSIBLE = (*JSON, *DELIMITED, *TEXT)
 _BINARY = {".parquet": ("pyarrow",), ".xlsx": ("openpyxl",)}
 LIBRARIES = _BINARY | COMPRESSIONS
 """The formats that the standard library cannot read, and the modules that they need."""
@@ -81,9 +80,10 @@ def check_format(path: PurePath, known: Sequence[str]) -> str | None:
     if not is_compressed(path):
         is_known = path.suffix.lower() in known
         return None if is_known else f"the format is not one of {', '.join(known)}"
-    if get_format(path) in _COMPRESSIBLE:
+    texts = [extension for extension in known if extension not in _BINARY]
+    if get_format(path) in texts:
         return None
-    return f"a compressed file needs one of {', '.join(_COMPRESSIBLE)} before {path.suffix}"
+    return f"a compressed file needs one of {', '.join(texts)} before {path.suffix}"
 
 
 def _is_ignored(name: str) -> bool:

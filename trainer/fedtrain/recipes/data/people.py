@@ -9,6 +9,7 @@ from pathlib import PurePosixPath
 from blake3 import blake3
 
 from fedtrain.recipes.data.columns import fold_text
+from fedtrain.recipes.data.compression import strip_compression
 from fedtrain.recipes.data.record_types import Document
 
 UNKNOWN = -1
@@ -38,7 +39,7 @@ class People:
     """
 
     def __init__(self, files: Sequence[str]) -> None:
-        self._stems = Counter(PurePosixPath(name).stem for name in files)
+        self._stems = Counter(map(_get_stem, files))
         self._numbers: dict[bytes, int] = {}
         self._table = ""
         self._repeats: Counter[bytes] = Counter()
@@ -56,7 +57,7 @@ class People:
         """
         if table != self._table:
             self._table, self._repeats = table, Counter()
-        is_export = self._stems[PurePosixPath(file).stem] > 1
+        is_export = self._stems[_get_stem(file)] > 1
         content = _hash([normalize_id(part) for part in parts] if is_export else parts)
         self._repeats[content] += 1
         return self._number(content + self._repeats[content].to_bytes(8))
@@ -69,6 +70,10 @@ class People:
 
     def _number(self, key: bytes) -> int:
         return self._numbers.setdefault(key, len(self._numbers))
+
+
+def _get_stem(file: str) -> str:
+    return strip_compression(PurePosixPath(file)).stem
 
 
 def _hash(value: object) -> bytes:

@@ -21,13 +21,13 @@ import pickle
 import shutil
 import time
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from fedtrain.common import atomic
 from fedtrain.common.limits import count_usable_cpus
-from fedtrain.errors import FedtrainError
+from fedtrain.errors import FedtrainError, TryAgain
 from fedtrain.files.publication import sync_folder
 from fedtrain.recipes.data.compression import is_compressed
 from fedtrain.recipes.data.json_files import JsonValue
@@ -50,25 +50,43 @@ ReportProgress = Callable[[int, int], None]
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """The files of one entry, and about how many bytes of text they have."""
+    """The files of one entry, and about how many bytes of text they have.
 
+    Attributes:
+        stamps: The size and mtime of each file, from before it was hashed.
+    """
+
+    stamps: Mapping[Path, tuple[int, int]]
     names: Sequence[str]
     size: int
+
+    def check_unchanged(self) -> None:
+        """Workers open a file at different times, and must not mix pieces of two versions."""
+        for path, stamp in self.stamps.items():
+            if not path.exists() or _read_stamp(path) != stamp:
+                raise TryAgain("DataChanged", "a data file has changed while it was being read")
+
+
+def _read_stamp(path: Path) -> tuple[int, int]:
+    status = path.stat()
+    return status.st_size, status.st_mtime_ns
 
 
 def group_files(folder: Path, names: Sequence[str], *, is_single: bool) -> list[Group]:
     """Small files share an entry, so that thousands of them do not make thousands of pieces."""
     groups: list[Group] = []
-    members, total = list[str](), 0
+    stamps, members, total = dict[Path, tuple[int, int]](), list[str](), 0
     for name in names:
         path = folder / name
-        size = path.stat().st_size * (_COMPRESSION if is_compressed(path) else 1)
+        stamp = _read_stamp(path)
+        size = stamp[0] * (_COMPRESSION if is_compressed(path) else 1)
         if members and total + size > PIECE_BYTES and not is_single:
-            groups.append(Group(members, total))
-            members, total = [], 0
+            groups.append(Group(stamps, members, total))
+            stamps, members, total = {}, [], 0
+        stamps[path] = stamp
         members.append(name)
         total += size
-    return [*groups, Group(members, total)]
+    return [*groups, Group(stamps, members, total)]
 
 
 class Corpus:
@@ -167,6 +185,7 @@ class Corpus:
                     if is_mine and not piece.is_dir():
                         self._write_piece(piece, group, part)
             after_piece()
+        group.check_unchanged()
         _note_end(entry, count, notes)
 
     def _write_piece(
@@ -178,6 +197,7 @@ class Corpus:
         partial.mkdir(mode=0o770)
         try:
             tally = self._tokenizing.write(partial, self._source, group.names, records)
+            group.check_unchanged()
             with (partial / _TALLY_FILE).open("wb") as file:
                 pickle.dump(tally, file)
                 file.flush()

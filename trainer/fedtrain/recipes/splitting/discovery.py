@@ -11,6 +11,7 @@ from fedtrain.contract.splitting import SplitRequest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.columns import normalize_name
+from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
 from fedtrain.recipes.splitting.readers import (
@@ -49,7 +50,7 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
         return PlainTextReader(options)
     if roles & {"prompt", "completion"}:
         return GenerationReader(options)
-    if roles & {"spans", "tokens", "tags"} or path.suffix.lower() in conll.EXTENSIONS:
+    if roles & {"spans", "tokens", "tags"} or get_format(path) in conll.EXTENSIONS:
         return TaggingReader(options)
     # Annotation tools write spans into a column called label.
     as_spans = {"spans" if role == "label" else role: n for role, n in options.columns.items()}
@@ -61,7 +62,7 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
     if roles:
         return ClassificationReader(options)
     missing = []
-    last = [] if path.suffix.lower() in conll.SHARED_EXTENSIONS else [tagging]
+    last = [] if get_format(path) in conll.SHARED_EXTENSIONS else [tagging]
     for reader in (ClassificationReader(options), GenerationReader(options), *last):
         try:
             # A JSON record without the columns is only unusable, unless all are like it.

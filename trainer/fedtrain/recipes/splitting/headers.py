@@ -3,6 +3,7 @@
 Standard input has the arguments of `inspect` as JSON, and standard output gets its result.
 """
 
+import io
 import itertools
 import json
 import sys
@@ -15,7 +16,7 @@ from fedtrain.contract import DOCUMENT_ROLE
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import DataOptions, files
 from fedtrain.recipes.data.columns import normalize_name
-from fedtrain.recipes.data.compression import get_format
+from fedtrain.recipes.data.compression import get_format, open_bytes
 from fedtrain.recipes.data.decoding import BLOCK
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.splitting import readers
@@ -105,7 +106,7 @@ def _read_header(
         names, present = error.names, set(map(normalize_name, error.names))
         absent = (role for role, name in columns if normalize_name(name) not in present)
         found |= {"mistake": str(error), "role": next(absent, "")}
-    if path.suffix.lower() in files.JSON and (keys := _list_flat_keys(path)):
+    if get_format(path) in files.JSON and (keys := _list_flat_keys(path)):
         names, found["is_table"] = keys, True
     return found | {"columns": [name.strip() for name in names if name.strip()]}
 
@@ -113,7 +114,7 @@ def _read_header(
 def _list_flat_keys(path: Path) -> list[str]:
     """The keys at the start of JSON Lines as the file spells them, unless objects are nested."""
     try:
-        with path.open(encoding="utf-8-sig") as file:
+        with io.TextIOWrapper(open_bytes(path), "utf-8-sig") as file:
             lines = file.read(BLOCK).split("\n")
             whole = lines[:-1] if file.read(1) else lines
         records = [json.loads(line) for line in whole if line.strip()]

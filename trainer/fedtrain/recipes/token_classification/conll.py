@@ -13,6 +13,7 @@ from pathlib import Path
 
 from fedtrain.recipes.data.column_report import MAX_NAMES
 from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.decoding import (
     BY_VALUE,
     choose_encoding,
@@ -83,7 +84,7 @@ def _find_format(
     options: DataOptions,
 ) -> tuple[str, Header | None, list[str]] | None:
     """The encoding, the header and the notes of a CoNLL file, or None for any other file."""
-    extension, private, notes = path.suffix.lower(), options.private, list[str]()
+    extension, private, notes = get_format(path), options.private, list[str]()
     if extension not in (*EXTENSIONS, *SHARED_EXTENSIONS):
         return None
     encoding = choose_encoding(

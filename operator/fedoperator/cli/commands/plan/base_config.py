@@ -19,25 +19,26 @@ _LOCAL_COPY = f"pass --model with a folder that has the base model's {_FILE}"
 
 @dataclass(frozen=True, slots=True)
 class BaseShape:
-    """The shape of a recipe's base model, or why it is `unknown`."""
+    """The shape of a recipe's base model, or the `problem` in finding it."""
 
     shape: ModelShape | None = None
-    unknown: str = ""
+    problem: Exception | None = None
 
     def require(self) -> ModelShape:
+        """Raises the errors of `read_config`."""
         if self.shape is None:
-            raise UnknownModelError(self.unknown)
+            assert self.problem is not None, "only a recipe asks for its shape"
+            raise self.problem
         return self.shape
 
 
 def find_shape(spec: TrainingSpec, given: Path | None, claims: Mapping[str, Path]) -> BaseShape:
-    """Raises UsageError if a local config.json is broken."""
     if spec.recipe is None:
         return BaseShape()
     try:
         return BaseShape(read_shape(read_config(spec, given, claims)))
-    except UnknownModelError as error:
-        return BaseShape(unknown=str(error))
+    except (UnknownModelError, UsageError) as error:  # Only a plan for GPUs needs the shape.
+        return BaseShape(problem=error)
 
 
 def read_config(

@@ -87,7 +87,7 @@ def format_site(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[st
             f"host memory about {format_bytes(site.host_memory)} per pod with GPUs, and "
             f"{format_bytes(site.reader_memory)} for each core while it reads the text"
         )
-        yield f"{_INDENT}the base model's {format_bytes(site.base)} are only in the page cache"
+        yield f"{_INDENT}and up to {format_bytes(site.base)} of page cache for the base model"
 
 
 def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
