@@ -174,7 +174,7 @@ def _summarize(work: Path, peaks: dict[str, int]) -> Result:
 def plan_disks(shared: Path) -> dict[str, int]:
     """What `fedtrain plan` expects of the same folders, for the same training as a recipe."""
     recipe = {"name": "SFT", "data": {"files": ["train.jsonl"]}, "steps": 2, "fsdp": True}
-    spec = describe_training() | {"model": {"base": {"hub": "example/model"}}, "recipe": recipe}
+    spec = describe_training() | {"model": {"base": {"claimName": "base"}}, "recipe": recipe}
     write_manifest(shared / "plan.yaml", spec)
     command = [
         sys.executable,

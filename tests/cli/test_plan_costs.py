@@ -127,3 +127,19 @@ def test_a_recipe_on_cpus_is_planned_without_its_config(plan):
     given = {"config": None, "trainer": {"image": "x"}}
     code, output = plan.run("--claim", f"base={plan.folder}", **given)
     assert (code, "size unknown" in output) == (0, True)
+
+
+def test_a_base_from_the_hub_must_fit_the_exchange_volume(plan):
+    plan.run()  # writes the config
+    given = {"adapters": {}, "exchange": {"size": "10Gi"}, "config": None}
+    hub = {"base": {"hub": "org/big"}}
+    assert plan.run("--model", str(plan.folder), **given)[0] == 0
+    code, output = plan.run("--model", str(plan.folder), model=hub, **given)
+    assert (code, "exchange.size" in output.partition("missing")[2]) == (3, True)
+
+
+@pytest.mark.parametrize(("limit", "count"), [("16Gi", 1), ("64Gi", 0)])
+def test_a_memory_limit_below_the_estimate_gets_a_warning(plan, limit, count):
+    trainer = {"image": "x", "resources": {"limits": {"nvidia.com/gpu": 8, "memory": limit}}}
+    remarks = read(plan, adapters={}, recipe={"fsdp": True}, trainer=trainer)["remarks"]
+    assert sum("memory limit" in remark for remark in remarks) == count

@@ -104,6 +104,13 @@ def build_forecast(
     return result if model is None else _add_sizes(result, spec, run, model)
 
 
+def add_fetched_base(needs: Forecast, size: int) -> Forecast:
+    """Count a base model from the Hub, which stays on the exchange volume."""
+    assert needs.peak is not None
+    assert needs.end is not None
+    return replace(needs, peak=needs.peak + size, end=needs.end + size)
+
+
 def _extrapolate_pods(run: DryRun, spec: TrainingSpec, counted: Counter[Role]) -> Counter[Role]:
     """Add the pods of the rounds that were not simulated, based on the later simulated half."""
     first = run.last_round // 2 + 1

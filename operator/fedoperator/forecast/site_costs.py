@@ -31,6 +31,7 @@ class SiteCosts:
         models: the peak of the global models, patches and updates that a site holds.
         base: the base model's files, if they are in 16 bits.
         host_memory: that of a pod with GPUs, without the page cache and the processes that read.
+        rank_memory: the part of it that each process needs.
         reader_memory: that of each core while the text is tokenized.
     """
 
@@ -41,6 +42,7 @@ class SiteCosts:
     token_cache: int | None
     base: int | None
     host_memory: int | None
+    rank_memory: int | None
     reader_memory: int | None
 
 
@@ -64,7 +66,7 @@ def estimate_site(
         # The old model stays until the new one is complete, and the update is gone by then.
         models = whole + max(update, whole + file_sizes.patch_bytes(model, spec))
 
-    base = host_memory = None
+    base = host_memory = rank_memory = None
     if shape is not None:
         base = 2 * shape.count_parameters(with_head=True)
         ranks = max(processes_per_node(spec.trainer_for(one)) for one in spec.participants)
@@ -72,7 +74,8 @@ def estimate_site(
         copied = shape.embedding
         if spec.recipe is not None and not spec.recipe.fsdp and spec.adapters is None:
             copied = shape.count_parameters(with_head=True)  # Loading widens the whole model.
-        host_memory = ranks * (_PROCESS_BYTES + 4 * copied)
+        rank_memory = _PROCESS_BYTES + 4 * copied
+        host_memory = ranks * rank_memory
     return SiteCosts(
         scratch=scratch if has_scratch else 0,
         checkpoint=checkpoint if has_scratch else 0,
@@ -81,5 +84,6 @@ def estimate_site(
         token_cache=None if text_bytes is None else _CACHE_PER_BYTE_OF_TEXT * text_bytes,
         base=base,
         host_memory=host_memory,
+        rank_memory=rank_memory,
         reader_memory=_READER_BYTES if spec.recipe else None,
     )

@@ -77,6 +77,8 @@ def find_files(
 
 def check_format(path: PurePath, known: Sequence[str]) -> str | None:
     """Why a file's extension is none of the `known` ones, or None if it is one."""
+    if get_format(path) in (".zip", ".tar", ".tgz"):
+        return "the format is an archive; unpack it, or compress each file with gzip or zstd"
     if not is_compressed(path):
         is_known = path.suffix.lower() in known
         return None if is_known else f"the format is not one of {', '.join(known)}"

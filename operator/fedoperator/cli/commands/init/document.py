@@ -7,7 +7,7 @@ import re
 import textwrap
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any
 
 import yaml
@@ -100,7 +100,7 @@ def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | 
         tuning = tuning | {"recipe": length | kept}
     if result.recipe == "SFT":
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
-    stem = "-".join(re.findall("[a-z][a-z0-9]*", options.file.stem.lower()))
+    stem = "-".join(re.findall("[a-z][a-z0-9]*", _strip_extensions(options.file.name).lower()))
     is_folder = options.model is not None and os.path.isdir(options.model)
     return Choices(
         name=options.name or stem[:NAME_LIMIT].rstrip("-") or "training",
@@ -266,3 +266,7 @@ def _write_value(value: Any) -> str:
         for c in value
     )
     return f'"{"".join(escaped)}"'
+
+
+def _strip_extensions(name: str) -> str:
+    return PurePath(re.sub(r"(?i)\.(gz|zstd?)$", "", name)).stem

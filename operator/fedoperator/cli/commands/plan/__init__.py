@@ -178,6 +178,8 @@ def run(options: argparse.Namespace) -> int:
         namespace = server.namespace
     defaults = installed.defaults if installed else BUILT_IN
     needs = estimate.build_forecast(spec, name, model, defaults)
+    if spec.model.hub and site and site.base:
+        needs = estimate.add_fetched_base(needs, site.base)
     disk = options.disk or round_time.USUAL_DISK
     timing = None
     if seconds := costs.time_training(spec, options.tokens_per_second):
@@ -198,6 +200,7 @@ def run(options: argparse.Namespace) -> int:
     remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
     if site is not None:
         remarks += costs.warn_of_short_grace(spec, site, disk)
+        remarks += costs.warn_of_little_memory(spec, site)
     if spec.strategy.is_custom:
         remarks.append("not counted: your strategy's slots, each of which is as large as the model")
     if seen is not None:

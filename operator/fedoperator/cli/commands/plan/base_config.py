@@ -113,4 +113,5 @@ def _fetch(name: str, revision: str | None) -> dict[str, Any]:
     except Exception as error:  # the errors of its HTTP client differ between its versions
         # The error's text may hold a password from HF_ENDPOINT.
         problem = f"cannot fetch {_FILE} of {name} ({type(error).__name__})"
-        raise UnknownModelError(f"{problem}; {_LOCAL_COPY}") from error
+        remedy = f"export HF_TOKEN if it is gated, or {_LOCAL_COPY}"
+        raise UnknownModelError(f"{problem}; {remedy}") from error

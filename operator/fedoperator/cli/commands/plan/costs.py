@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterator
 
 from fedoperator.api.base import parse_duration
+from fedoperator.api.field_types import parse_quantity
+from fedoperator.api.trainer import count_gpus, processes_per_node
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.plan.line import format_seconds
 from fedoperator.common.errors import UsageError
@@ -13,6 +15,7 @@ from fedoperator.common.formatting import format_bytes, join_first, pluralize
 from fedoperator.forecast import round_time
 from fedoperator.forecast.round_time import RoundTime
 from fedoperator.forecast.site_costs import SiteCosts
+from fedtrain.contract import choose_checkpoint_interval
 
 _INDENT = " " * 12
 _DEFAULT_GRACE_SECONDS = 30  # Kubernetes' own
@@ -91,11 +94,15 @@ def format_site(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[st
 
 
 def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
-    training, idle = format_seconds(time.training), format_seconds(sum(time.idle.values()))
-    saving = pluralize(time.checkpoints, "checkpoint")
-    yield f"computing   {time.share:.1%} of the time: {training} of steps, {saving}, {idle} idle"
+    saving = time.checkpoints * time.checkpoint
+    training, idle = format_seconds(time.training), format_seconds(sum(time.idle.values()) + saving)
+    yield f"computing   {time.share:.1%} of the time: {training} of steps, {idle} idle"
     for name, seconds in time.idle.items():
         yield f"{_INDENT}  {name}: {format_seconds(seconds)}"
+    if time.checkpoint:
+        count = pluralize(time.checkpoints, "checkpoint")
+        every = format_seconds(choose_checkpoint_interval(time.checkpoint))
+        yield f"{_INDENT}  {count}: {format_seconds(saving)} (one every {every}, and on preemption)"
     if time.needed is None:
         yield f"{_INDENT}no round of up to a day reaches {round_time.GOAL:.0%}"
     else:
@@ -118,3 +125,19 @@ def warn_of_short_grace(spec: TrainingSpec, site: SiteCosts, disk: float) -> Ite
             f"period at {join_first(names, 3)}, so a preempted pod loses its latest steps; set "
             f"trainer.terminationGracePeriodSeconds to {enough}"
         )
+
+
+def warn_of_little_memory(spec: TrainingSpec, site: SiteCosts) -> Iterator[str]:
+    """Only a warning, because the estimate has allowances in it."""
+    for one in spec.participants:
+        trainer = spec.trainer_for(one)
+        limit = (trainer.resources.limits or {}).get("memory") if trainer.resources else None
+        if limit is None or site.rank_memory is None or not count_gpus(trainer):
+            continue
+        needed = processes_per_node(trainer) * site.rank_memory
+        if parse_quantity(limit) < needed:
+            yield (
+                f"warning: {one.name} has a memory limit of {limit}, but needs about "
+                f"{format_bytes(needed)}; raise it in trainer.resources"
+            )
+            return

@@ -44,6 +44,7 @@ def format_remainders(remainders: Remainders) -> Iterator[str]:
     )
     if used := [f"{format_bytes(size)} {place}" for size, place in places if size]:
         yield f"remainders  {', '.join(used)}"
+        yield "            these serve error feedback, and are included above"
 
 
 def _format_transfers(transfers: Transfers) -> str:
