@@ -32,17 +32,18 @@ base = transformers.AutoModelForCausalLM.from_pretrained(fedtrain.base_model(), 
 config = peft.LoraConfig(r=16, lora_alpha=16, target_modules="all-linear", init_lora_weights=False)
 model = peft.get_peft_model(base, config)
 for rnd in fedtrain.rounds(model, files=collect_model_files(model, None)):
+    next(one for one in model.parameters() if one.requires_grad).data.mul_(2)
     rnd.submit(samples=1)
 """
 
 
 def write_base(folder: Path, layers: int) -> None:
-    """Drawing eight billion numbers would take minutes, so one random stretch is repeated."""
+    """Drawing eight billion numbers would take minutes, so each file repeats a random stretch."""
     config = LLAMA_8B | {"num_hidden_layers": layers, "architectures": ["LlamaForCausalLM"]}
     write_checkpoint(config | {"dtype": "bfloat16"}, folder, torch.bfloat16)
     torch.manual_seed(0)
-    stretch = (0.02 * torch.randn(10_000_019)).bfloat16().view(torch.uint8).numpy().tobytes()
-    for path in folder.glob("*.safetensors"):
+    for path in sorted(folder.glob("*.safetensors")):
+        stretch = (0.02 * torch.randn(10_000_019)).bfloat16().view(torch.uint8).numpy().tobytes()
         with path.open("r+b") as file:
             file.seek(8 + int.from_bytes(file.read(8), "little"))
             while left := path.stat().st_size - file.tell():

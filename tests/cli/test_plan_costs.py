@@ -91,7 +91,7 @@ def test_steps_take_as_long_as_their_tokens_need(plan):
 def test_a_grace_period_that_is_too_short_for_a_checkpoint_gets_a_warning(plan):
     patient = a_participant("south", trainer={"terminationGracePeriodSeconds": 240})
     given = {"participants": [a_participant("north"), patient], "trainer": with_gpus(8)}
-    (warning,) = read(plan, **given)["remarks"]
+    (warning,) = read(plan, recipe={"fsdp": True}, **given)["remarks"]
     assert "north" in warning
     assert "south" not in warning
     assert warning.endswith("terminationGracePeriodSeconds to 240")

@@ -39,14 +39,20 @@ def a_project(folder, epsilon, recipe="TextClassification"):
         columns={},
         multi_label=False,
         is_english=True,
+        context=[],
+        is_plain_text=False,
         answer_bytes=9,
+        record_bytes=99,
+        windows=0,
         shared_people=0,
     )
-    flags = dict.fromkeys(("rounds", "steps", "model", "name"))
+    flags = dict.fromkeys(
+        ("rounds", "steps", "epochs", "model", "name", "system_prompt", "no_alone")
+    )
     options = argparse.Namespace(
         file=Path("tickets.csv"), epsilon=epsilon, one_record_each=bool(epsilon), **flags
     )
-    return a_manifest(folder, document.render(result, document.choose(options, result)))
+    return a_manifest(folder, document.render(result, document.choose(options, result, None)))
 
 
 def propose(invitations, **options):

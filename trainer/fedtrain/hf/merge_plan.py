@@ -94,7 +94,7 @@ def find_different(base: ModelFiles, plan: MergePlan) -> str | None:
 def _is_plain_lora(config: Any) -> bool:
     if type(config) is not peft.LoraConfig:
         return False
-    own, usual = config.to_dict(), dataclasses.asdict(peft.LoraConfig())
+    own, usual = dataclasses.asdict(config), dataclasses.asdict(peft.LoraConfig())
     # Some ways to initialize an adapter, such as PiSSA, also change the base model.
     has_usual_start = config.init_lora_weights in (True, False, "gaussian")
     others = own.keys() - _HARMLESS_SETTINGS
