@@ -205,7 +205,7 @@ def test_tokens_are_in_the_trainings_folder_and_those_of_earlier_versions_go(sit
         site.run(site.exchange.evaluate(), words=BY_ID)
     assert {entry.parent for entry in old.glob("*/entry")} == {building, foreign}
     home = site.federation.scratch / "digits-0123-456/north/tokens"
-    assert {file.parents[2] for file in site.federation.scratch.rglob("*.values")} == {home}
+    assert {file.parents[3] for file in site.federation.scratch.rglob("*.values")} == {home}
 
 
 @pytest.mark.promise

@@ -62,7 +62,7 @@ def test_a_released_ledger_keeps_its_totals_also_when_merged_twice(tmp_path, com
         command, env=environment, input=json.dumps(entries), text=True, timeout=120
     )
 
-    assert "ids.json" not in ledger.read_files(tmp_path / "old")
+    assert ("ids.json" in ledger.read_files(tmp_path / "old")) == (commit in list_releases(since=5))
     for name in "old", "new", "new":
         ledger.import_entries(tmp_path / "old", tmp_path / name)
         totals = ledger.read(tmp_path / name).totals(1e-5)

@@ -22,9 +22,9 @@ USUAL_DISK = 1e9
 """Bytes per second, if the user names no speed."""
 GOAL = 0.95
 
-_SAVING, _LOADING, _ENCODING, _PATCHING = 1.8e-9, 1.8e-9, 5.8e-9, 4.0e-9
+_SAVING, _LOADING, _ENCODING, _PATCHING = 2.5e-9, 1.7e-9, 5.1e-9, 4.0e-9
 """CPU seconds for each byte of a checkpoint, and for each byte of the model."""
-_AGGREGATOR_READING, _AGGREGATOR_WRITING = 1.0e-9, 3.0e-9
+_AGGREGATOR_READING, _AGGREGATOR_WRITING = 1.2e-9, 4.2e-9
 """CPU seconds for each byte, which include checking, hashing and the arithmetic."""
 _POD_START_SECONDS = 60.0
 """An allowance for scheduling a pod, importing the libraries and loading the base model."""
