@@ -11,6 +11,7 @@ of round 2 to that of the last round. With --release, version 0.4.0 does the sam
 
 import argparse
 import contextlib
+import fnmatch
 import json
 import os
 import shutil
@@ -134,13 +135,15 @@ def measure(code: Path, shared: Path, work: Path, *, kill: bool = False) -> Resu
 
 def _kill_writers(marks: Path) -> None:
     """Kill the first process that is seen aggregating, and the first that is seen patching."""
-    places = {"aggregate": "/out/exchange/", "patch": "/site/exchange/"}
+    places = {
+        "aggregate": "*/out/exchange/*/.part-*",
+        "patch": "*/site/exchange/*model.safetensors",
+    }
     for process in psutil.Process().children(recursive=True):
         with contextlib.suppress(psutil.Error):
             written = [one.path for one in process.open_files() if one.mode != "r"]
-            models = "".join(path for path in written if path.endswith("model.safetensors"))
             for stage, place in places.items():
-                if place in models and not (marks / stage).exists():
+                if fnmatch.filter(written, place) and not (marks / stage).exists():
                     (marks / stage).touch()
                     process.kill()
 
