@@ -69,6 +69,8 @@ class Comparison:
     def __init__(self, case, folder):
         self.case, self.folder, self.tasks, self.jobs = case, folder, {}, {"old": [], "new": []}
         with pytest.MonkeyPatch.context() as patch:
+            # A training that an earlier version began keeps its order of the records.
+            patch.setattr("fedtrain.contract.history.READING", 2)
             self.site = case.site(folder, patch)
             self.site.begin(*case.words)
         exchange = self.site.exchange
