@@ -103,9 +103,9 @@ def count_aggregator_cores(spec: TrainingSpec) -> float:
     given = spec.aggregation.resources
     limit = (given.limits or {}).get("cpu") if given else None
     request = (given.requests or {}).get("cpu", 0) if given else 0
-    each = (
-        max(float(parse_quantity(request)), 1.0) if limit is None else float(parse_quantity(limit))
-    )
+    each = max(float(parse_quantity(request)), 1.0)
+    if limit is not None:
+        each = float(parse_quantity(limit))
     return min(max(each, 0.1), AGGREGATOR_THREADS) * spec.aggregation.shards
 
 

@@ -10,7 +10,7 @@ update is lost or rejected. It holds the optimizer's tensors and counters. Hyper
 the script, so each round starts with those from the call of `rounds(...)`, as a new process would.
 
 A resident process also keeps that state in memory, and takes it from there if its update was
-accepted. So it only ever reads the checkpoint after a rejected update.
+accepted. Otherwise, or if the script has changed the optimizer since, it reads the checkpoint.
 """
 
 import copy

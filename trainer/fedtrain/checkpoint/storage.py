@@ -218,13 +218,12 @@ def _call_dcp(act: Callable[..., Any], ranks: Ranks) -> None:
 
 def _finish_rank_files(path: Path, rank: int, written: Mapping[str, Any]) -> dict[str, Any]:
     """Flush the files that this rank has written, and return the sizes and hashes of all."""
-    small = [f"rank-{rank}.pickle"]
-    if rank == 0 and (path / ".metadata").exists():
-        small.append(".metadata")
-    for name in (*written, *small[1:]):
+    metadata = [".metadata"] if rank == 0 and (path / ".metadata").exists() else []
+    for name in (*written, *metadata):
         with open(path / name, "rb") as file:
             publication.sync(file)
-    return {**written, **{name: _hash_file(path / name, VERSION) for name in small}}
+    unhashed = [f"rank-{rank}.pickle", *metadata]
+    return {**written, **{name: _hash_file(path / name, VERSION) for name in unhashed}}
 
 
 def _hash_file(path: Path, version: int) -> list[Any]:

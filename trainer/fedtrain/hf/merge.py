@@ -77,7 +77,7 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
         if CONFIG_FILE in manifest.files:
             config = _read_adapter_config(plain)
             expected = base_fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
-            # Otherwise the training has pinned the base model.
+            # A base model whose revision the training has pinned needs no check of its digest.
             is_unpinned = base is not None or config.revision is None
 
             def check_base() -> None:

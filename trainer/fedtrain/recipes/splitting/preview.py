@@ -19,7 +19,6 @@ from fedtrain.contract import splitting
 from fedtrain.errors import DataError
 from fedtrain.files import hub_download
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
-from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.data.counts import WARNING
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.preview import show_record
@@ -68,7 +67,9 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
             return prepare(sample, own, encoder, sample / "tokens", log=log)[0]
 
         _write_longest(folder, sample / _LONGEST_FILE)
-        needed = _find_longest(read(_MEASURED_TOKENS, lambda _: None, _LONGEST_FILE))
+        longest = read(_MEASURED_TOKENS, lambda _: None, _LONGEST_FILE).longest
+        assert longest is not None, "it is noted for training records"
+        needed = max(longest)
         if not is_separate:  # A test's prompt leaves room for the longest answer.
             needed += request.max_new_tokens or 0
         limit = splitting.choose_max_length(needed, context, is_plain_text=request.is_plain_text)
@@ -136,11 +137,6 @@ def _write_longest(folder: Path, target: Path) -> None:
         with path.open("rb") as lines:
             longest = max(longest, max(lines, key=len), key=len)
     target.write_bytes(longest)
-
-
-def _find_longest(records: TokenDataset) -> int:
-    rows = (row for at in range(len(records)) for row in split_record(records[at]))
-    return max(max(len(row["input_ids"]), len(row["labels"])) for row in rows)
 
 
 def _count_tokens(record: dict[str, list[int]], is_separate: bool) -> int:

@@ -25,7 +25,7 @@ from fedoperator.cli.commands.plan import (
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import format_bytes, format_duration, pluralize
+from fedoperator.common.formatting import format_bytes, pluralize
 from fedoperator.forecast import estimate, round_time, site_costs, transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
@@ -330,7 +330,7 @@ def _format_estimate(seconds: float) -> str:
     """A duration as text: `less than 0.1 s`, `about 4.2 s`, `about 5 min 10 s`."""
     if seconds < 0.1:
         return "less than 0.1 s"
-    return f"about {format_duration(seconds)}".replace("\N{NO-BREAK SPACE}", " ")
+    return f"about {line.format_seconds(seconds)}"
 
 
 def _format_by_role(counts: Mapping[Role, int]) -> str:

@@ -1,6 +1,7 @@
 """The lines of `fedtrain plan` about a participant's disks and memory, and the time of a round."""
 
 import argparse
+import contextlib
 import math
 import re
 from collections.abc import Iterator
@@ -35,16 +36,10 @@ def parse_size(text: str) -> int:
 
 def parse_disk_speed(text: str) -> int:
     """The bytes per second in an option like 3GB/s. A small b would mean bits."""
-    try:
-        if "b" not in text:
+    if "b" not in text:
+        with contextlib.suppress(argparse.ArgumentTypeError):  # The error below names a speed.
             return parse_size(text.removesuffix("/s"))
-    except argparse.ArgumentTypeError as error:
-        raise _refuse_speed(text) from error
-    raise _refuse_speed(text)
-
-
-def _refuse_speed(text: str) -> argparse.ArgumentTypeError:
-    return argparse.ArgumentTypeError(
+    raise argparse.ArgumentTypeError(
         f"{text!r} is not a speed in bytes per second; use a value like 250MB/s or 3GB/s"
     )
 
