@@ -43,9 +43,10 @@ BINARIES: dict[str, Binary] = {
     "kube-router": Binary(
         package="github.com/cloudnativelabs/kube-router/v2/cmd/kube-router", module="kube-router"
     ),
+    "kueue": Binary(package="sigs.k8s.io/kueue/cmd/kueue", module="kueue"),
 }
 """The programs that devcluster can compile, by name. kwok simulates nodes for the operator's
-benchmark, and kube-router enforces NetworkPolicies for the release tests.
+benchmark. In the release tests, kube-router enforces NetworkPolicies and Kueue queues Jobs.
 """
 
 TAGS = ("no_aufs", "no_btrfs", "no_devmapper", "no_zfs", "seccomp")

@@ -57,6 +57,7 @@ class Operator:
             settings.lease_namespace,
             settings.name_servers,
             defaults=settings.training_pods,
+            name=settings.name,
         )
         hubs = HubConnections(lambda key: self._queue.enqueue(key, urgent=True))
         self._progress = ProgressPolls(self._cluster, metrics, lambda key: self._queue.enqueue(key))

@@ -130,7 +130,7 @@ async def test_a_standby_forgets_deleted_trainings():
     )
 
     async def keys(type, uid):
-        await watch._on_training(type, "here", "digits", uid, TRAINING)
+        await watch._on_training(type, "here", "digits", uid, TRAINING, {})
         await watch._on_job(type="DELETED", namespace="here", body=JOB, memo=kopf.Memo())
         await asyncio.sleep(0)
         return queue.keys

@@ -159,48 +159,144 @@ def test_who_is_admitted_one_after_the_other_blocks_no_round_in_between():
         cluster.succeed(identity)
         phases.append(cluster.settle().training.status.phase)
         assert cluster.training.status.reason == ("Queued" if identity != queued[-1] else "")
-    assert phases == ["Blocked", *["Training"] * 7, "Aggregating"]
+    assert phases == [*["Training"] * 8, "Aggregating"]
 
 
-def test_a_resident_pod_evicted_during_its_first_task_is_not_late():
-    """In some namespaces, every Job gets a queue, also the Jobs of resident pods. The hub has a
-    report on the evicted Job's task, but no result.
-    """
+def train_in_turn(cluster, wait) -> None:
+    """Run a round with room for one participant. `wait` makes a Job wait for that room."""
+    tasks = cluster.active_tasks(Role.TRAIN)
+    for identity in tasks:
+        wait(identity)
+    for identity in tasks:
+        cluster.settle().admit(identity)
+        cluster.settle().advance_time(seconds=20)
+        cluster.settle().mark_ready(identity)
+        cluster.settle().advance_time(seconds=25)
+        cluster.settle().succeed(identity)
+        cluster.settle()
+
+
+@pytest.mark.parametrize("waits_for", ["Kueue", "Unschedulable", "FailedCreate"])
+def test_no_update_is_lost_if_there_is_room_for_one_participant_at_a_time(waits_for):
+    cluster = a_cluster(4, quorum={"minimum": 1, "deadline": "30s"}, rounds=1).in_round(1)
+    if waits_for == "Kueue":
+        train_in_turn(cluster, cluster.mark_queued)
+    else:
+        train_in_turn(cluster, lambda identity: cluster.fail_to_start(identity, waits_for))
+    assert cluster.run_to_end().round(1).status.accepted == "4/4"
+
+
+def test_a_participant_waits_for_the_jobs_of_others_for_as_long_as_they_take():
+    cluster = a_cluster(2, quorum={"minimum": 1, "deadline": "30s"}).in_round(1)
+    south = cluster.task("south")
+    cluster.mark_queued(south)
+    cluster.succeed(cluster.task("north"))
+    cluster.settle().advance_time(hours=9)
+    status = cluster.settle().training.status
+    assert (status.phase, status.reason) == ("Training", "Queued")
+    assert "team-a" in status.message
+
+    cluster.admit(south)
+    cluster.fail_to_start(south)
+    cluster.advance_time(seconds=29)
+    assert cluster.settle().participant("south", 1).state == "Invited"
+    cluster.advance_time(seconds=1)
+    assert cluster.settle().participant("south", 1).state == "Late"
+
+
+def test_a_participant_that_fits_on_no_node_is_late_once_the_others_have_ended():
+    cluster = a_cluster(2, quorum={"minimum": 1, "deadline": "30s"}, rounds=1).in_round(1)
+    cluster.fail_to_start(cluster.task("south"), "Unschedulable")
+    cluster.succeed(cluster.task("north"))
+    cluster.settle().advance_time(seconds=30)
+    assert cluster.settle().participant("south").state == "Late"
+
+
+def test_waiting_in_a_queue_neither_blocks_nor_warns_at_any_stage():
+    cluster, phases = a_cluster(quorum={"minimum": 3}, rounds=1, evaluation={}, **QUEUED), set()
+    while not cluster.settle().training.status.terminal:
+        tasks = cluster.active_tasks()
+        for identity in tasks:
+            cluster.mark_queued(identity)
+        assert cluster.settle().training.status.reason == "Queued"
+        phases.add(cluster.training.status.phase)
+        cluster.mark_ready(tasks[0])
+        phases.add(cluster.settle().training.status.phase)
+        cluster.succeed(tasks[0])
+    assert phases == {"Pending", "Initialising", "Training", "Aggregating", "Evaluating"}
+    assert not [event for event in cluster.events if event.warning]
+
+
+def test_a_job_that_kueue_cannot_admit_blocks_and_is_never_late():
+    cluster = a_cluster(quorum={"minimum": 1, "deadline": "30s"}).in_round(1)
+    for name in ("south", "east"):
+        cluster.mark_queued(cluster.task(name))
+    cluster.fail_to_start(cluster.task("south"), "Inadmissible")
+    cluster.succeed(cluster.task("north"))
+    cluster.settle().advance_time(hours=1)
+    status = cluster.settle().training.status
+    assert (status.phase, status.reason, status.round) == ("Blocked", "Inadmissible", 1)
+
+
+def test_the_last_message_counts_the_updates_that_were_lost():
+    cluster = a_cluster(quorum={"minimum": 1}, retries=0)
+    for number in (1, 3):
+        cluster.in_round(number).fail(cluster.task("south"))
+    status = cluster.run_to_end().training.status
+    assert status.lost_updates == 2
+    assert status.message == "3 rounds published; 2 updates were lost"
+
+
+def list_resident(cluster):
+    return [key for key, job in cluster.jobs.items() if job.resident]
+
+
+def assert_finishes_per_round(cluster) -> None:
+    status = cluster.run_to_end().training.status
+    assert (status.phase, status.pods) == ("Succeeded", "PerRound")
+    assert not list_resident(cluster)
+    assert [event.reason for event in cluster.events].count("ResidentPodsDisabled") == 1
+    for number in (1, 2, 3):
+        attempts = [(p.state, p.attempt) for p in cluster.round(number).status.participants]
+        assert attempts == [("Accepted", 1)] * 3
+
+
+def test_a_resident_training_with_a_queue_never_gets_resident_pods():
+    cluster = a_resident_cluster(**QUEUED)
+    assert_finishes_per_round(cluster)
+    assert not any(workload.resident for workload in cluster.workloads.values())
+
+
+def test_a_resident_training_whose_hub_a_default_queue_captures_continues_per_round():
+    cluster = a_resident_cluster().settle()
+    (hub,) = list_resident(cluster)
+    cluster.mark_queued(hub)
+    assert_finishes_per_round(cluster)
+
+
+def test_resident_pods_finish_their_tasks_before_they_make_room_for_a_queued_one():
     cluster = a_resident_cluster(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(1)
-    for identity in cluster.active_tasks(Role.TRAIN):
-        cluster.mark_ready(identity)
-    cluster.settle()
-    north = cluster.task("north")
-    before = cluster.jobs[north].uid
-    cluster.mark_queued(north)
-    cluster.settle()
-    seen = cluster.participant("north")
-    assert (seen.state, seen.reason, seen.started_at) == ("Invited", "Queued", None)
-    for other in ("south", "east"):
-        cluster.succeed(cluster.task(other))
-    cluster.settle().advance_time(minutes=9)
+    north, south, east = map(cluster.task, ("north", "south", "east"))
     cluster.mark_ready(north)
-    cluster.settle().advance_time(minutes=9)
-    cluster.settle()
-    seen = cluster.participant("north")
-    assert (seen.state, seen.attempt) == ("Running", north.attempt)
-    assert cluster.jobs[north].uid == before
-    assert cluster.run_to_end().training.status.phase == "Succeeded"
+    cluster.mark_ready(south)
+    cluster.settle().mark_queued(east)
+    cluster.settle().succeed(north)
+    assert cluster.settle().training.status.pods is None
+    cluster.succeed(south)
+    assert not list_resident(cluster.settle())
+    assert cluster.active_tasks() == [east]
+    assert_finishes_per_round(cluster)
 
 
-def test_a_resident_pod_evicted_later_is_recreated_for_its_current_task():
-    """The new pods of an evicted Job would begin again with the Job's first task, which is of an
-    earlier round.
-    """
+def test_a_resident_pod_that_is_evicted_in_a_later_round_loses_no_attempt():
+    """The new pods of an evicted Job would begin again with the Job's first task."""
     cluster = a_resident_cluster(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(2)
     for identity in cluster.active_tasks(Role.TRAIN):
         cluster.mark_ready(identity)
-    cluster.settle()
-    north = cluster.task("north")
+    north = cluster.settle().task("north")
     cluster.mark_queued(cluster.job_for(north))
     cluster.settle().advance_time(minutes=1)
     cluster.settle()
     assert [i for i in cluster.resident_jobs() if i.participant == "north"] == [north]
-    seen = cluster.participant("north")
-    assert (seen.state, seen.attempt, seen.failures) == ("Invited", north.attempt, 0)
-    assert cluster.run_to_end().training.status.phase == "Succeeded"
+    cluster.mark_queued(north)
+    assert_finishes_per_round(cluster)

@@ -69,3 +69,16 @@ def test_a_fixed_image_is_used_although_no_reconcile_saw_the_suspension(make):
     assert {cluster.workloads[i].trainer.image for i in cluster.active_tasks(Role.TRAIN)} == {
         "mended"
     }
+
+
+def test_an_edit_of_a_finished_training_is_observed_and_has_no_effect():
+    cluster = a_cluster(rounds=1).run_to_end()
+    before, created = cluster.training.status, list(cluster.created)
+    cluster.events.clear()
+    status = cluster.edit_spec(rounds=3).settle().training.status
+    assert {status.observed_generation, *(c.observed_generation for c in status.conditions)} == {2}
+    assert status.replace(observed_generation=1, conditions=before.conditions) == before
+    assert cluster.created == created
+    (event,) = cluster.events
+    assert (event.reason, event.warning) == ("EditIgnored", True)
+    assert "spec.model.from" in event.message

@@ -5177,7 +5177,7 @@ spec:
                 default: PerRound
                 description: 'PerRound: each round gets new pods, so waiting participants hold no
                   resources. Resident: pods stay between rounds, and keep what they have imported
-                  and loaded.'
+                  and loaded, unless Kueue manages them.'
                 enum:
                 - PerRound
                 - Resident
@@ -6104,7 +6104,9 @@ spec:
                     title: name of a queue
                     type: string
                     description: Kueue LocalQueue in the training's namespace. Each Job is created
-                      suspended, and starts when Kueue admits it. Without a queue, Jobs start immediately.
+                      suspended, and starts when Kueue admits it. Defaults to the label kueue.x-k8s.io/queue-name
+                      that the training had at its start. With a queue, a resident training runs as
+                      PerRound.
                   priorityClassName:
                     example: hospital-a-data
                     maxLength: 253
@@ -6933,9 +6935,6 @@ spec:
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.warmup
-            - rule: '!(has(self.scheduling) && has(self.scheduling.queueName)) || self.pods == ''PerRound'''
-              message: does not work with resident pods; set spec.pods to PerRound, or remove queueName
-              fieldPath: .scheduling.queueName
             - rule: (has(self.scheduling) && has(self.scheduling.queueName)) || ((!has(self.trainer.topology)
                 || self.trainer.topology.by == 'Scheduler') && self.participants.all(p, !has(p.trainer)
                 || (!has(p.trainer.topology) || p.trainer.topology.by == 'Scheduler')) && (!has(self.evaluation)
@@ -7126,6 +7125,10 @@ spec:
                 description: Numbers of the rounds that made no model, because key holders could not
                   open their sealed updates. Abandoned rounds count towards spec.rounds.
                 x-kubernetes-list-type: atomic
+              lostUpdates:
+                type: integer
+                description: Number of updates that the published rounds asked for, but that failed,
+                  were late or were rejected.
               reported:
                 description: Number of participants that reported in this round and of those invited,
                   in quarantine or out of privacy budget, like 1/2. After a success without any update
@@ -7412,6 +7415,26 @@ spec:
                     - Platform
                     type: string
                 type: object
+              operator:
+                maxLength: 253
+                title: text
+                type: string
+                description: The operator that runs the training, as namespace/name. Other operators
+                  leave it alone, unless the annotation fedtrain.dev/operator names one of them.
+              labels:
+                maxProperties: 34
+                type: object
+                description: 'The labels that the training had at its start, and that its Jobs get:
+                  Kueue''s queue-name and priority-class, and those in the chart''s trainingPods.copiedLabels.'
+                additionalProperties:
+                  maxLength: 253
+                  type: string
+              pods:
+                type: string
+                description: PerRound if the operator has given up resident pods, because Kueue manages
+                  the Jobs.
+                enum:
+                - PerRound
               folders:
                 description: Digest of the names of the participants that have a folder on the exchange
                   volume.
@@ -7957,6 +7980,8 @@ spec:
                 - type
                 x-kubernetes-list-type: map
             type: object
+            default:
+              observedGeneration: 0
         required:
         - spec
         x-kubernetes-validations:

@@ -5,15 +5,15 @@ change voids no consent and replaces no pod. values.yaml describes each field.
 """
 
 from collections.abc import Iterator
-from typing import Self
+from typing import Annotated, Self
 
 import pydantic
 
 from fedoperator.api import fast_network, pod_metadata
 from fedoperator.api.base import StatusModel
 from fedoperator.api.field_types import Quantity
-from fedoperator.api.status import AssignedBy
-from fedoperator.api.trainer import PullSecret, TrainerFields
+from fedoperator.api.status import MAX_COPIED_LABELS, AssignedBy
+from fedoperator.api.trainer import PullSecret, Resources, TrainerFields
 
 CHART_KEY = "trainingPods"
 
@@ -51,11 +51,14 @@ class PodDefaults(StatusModel):
     node_selector: dict[str, str] = {}
     tolerations: list[dict[str, str | int]] = []
     labels: dict[str, pod_metadata.LabelValue] = {}
+    copied_labels: Annotated[list[str], pydantic.Field(max_length=MAX_COPIED_LABELS)] = []
     annotations: dict[str, str] = {}
     security_assigned_by: AssignedBy = "Spec"
     allow_consolidation: bool = False
     allow_sidecars: bool = False
     recipe_requests: dict[str, Quantity] = {"cpu": "100m", "memory": "512Mi"}
+    aggregation_resources: Resources = Resources(requests={"cpu": "100m", "memory": "256Mi"})
+    read_only_root_filesystem: bool = False
     shared_memory_per_gpu: Quantity = "1Gi"
     allowed: Allowed = Allowed()
     release: Release = Release()
@@ -69,8 +72,13 @@ class PodDefaults(StatusModel):
             first = error.errors()[0]
             field = ".".join(map(str, (CHART_KEY, *first["loc"])))
             raise ValueError(f"{field}: {first['input']!r} is invalid: {first['msg']}") from error
-        for name in ("labels", "annotations"):
-            for message in pod_metadata.check_keys(getattr(found, name)):
+        keys = {
+            "labels": found.labels,
+            "annotations": found.annotations,
+            "copiedLabels": found.copied_labels,
+        }
+        for name, given in keys.items():
+            for message in pod_metadata.check_keys(given):
                 raise ValueError(f"{CHART_KEY}.{name}: {message}")
         return found
 

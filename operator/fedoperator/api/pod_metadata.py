@@ -1,7 +1,7 @@
 """The labels, annotations and ServiceAccount that a participant may add to its pods."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Annotated
 
 from pydantic import Field
@@ -46,7 +46,7 @@ class PodIdentity(Model):
     trainingPods.allowed.serviceAccounts must list it. No API token is mounted."""
 
 
-def check_keys(given: Mapping[str, str] | None) -> Iterator[str]:
+def check_keys(given: Iterable[str] | None) -> Iterator[str]:
     """A message for each key of labels or annotations that is malformed or reserved."""
     for key in given or ():
         if not _KEY.fullmatch(key):

@@ -14,6 +14,9 @@ from fedoperator.api.field_types import ObjectName
 QUEUE_LABEL = "kueue.x-k8s.io/queue-name"
 """Label that marks a Job as one that Kueue manages."""
 
+KUEUE_LABELS = (QUEUE_LABEL, "kueue.x-k8s.io/priority-class")
+"""Kueue's labels that a training passes on to its Jobs."""
+
 
 class Scheduling(Model):
     """How all pods of the training are scheduled, including fedtrain's own. A trainer's settings
@@ -34,7 +37,8 @@ class Scheduling(Model):
         | None
     ) = None
     """Kueue LocalQueue in the training's namespace. Each Job is created suspended, and starts when
-    Kueue admits it. Without a queue, Jobs start immediately."""
+    Kueue admits it. Defaults to the label kueue.x-k8s.io/queue-name that the training had at its
+    start. With a queue, a resident training runs as PerRound."""
 
     priority_class_name: ObjectName | None = None
     """PriorityClass of the pods, as in core/v1; trainer.priorityClassName takes precedence."""
@@ -72,12 +76,6 @@ _BY_SCHEDULER = (
 )
 
 RULES = (
-    Rule(
-        field="scheduling.queueName",
-        cel=f"!({_QUEUED}) || self.pods == 'PerRound'",
-        check=lambda spec: not _has_queue(spec) or spec.pods == "PerRound",
-        message="does not work with resident pods; set spec.pods to PerRound, or remove queueName",
-    ),
     Rule(
         field="scheduling.queueName",
         cel=f"({_QUEUED}) || ({_BY_SCHEDULER})",

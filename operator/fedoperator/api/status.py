@@ -25,6 +25,9 @@ MAX_ABANDONED = 100
 MAX_EVALUATIONS = 50
 """The most entries in status.evaluations."""
 
+MAX_COPIED_LABELS = 32
+"""The most entries in the chart's trainingPods.copiedLabels."""
+
 
 class ParticipantCounts(StatusModel):
     """Numbers of participants in the current round, by their state, such as running or failed."""
@@ -212,6 +215,10 @@ class TrainingStatus(StatusModel):
     """Numbers of the rounds that made no model, because key holders could not open their sealed
     updates. Abandoned rounds count towards spec.rounds."""
 
+    lost_updates: int | None = None
+    """Number of updates that the published rounds asked for, but that failed, were late or were
+    rejected."""
+
     reported: ShortText = ""
     """Number of participants that reported in this round and of those invited, in quarantine or out
     of privacy budget, like 1/2. After a success without any update from some participant, the
@@ -256,6 +263,17 @@ class TrainingStatus(StatusModel):
     pod_defaults: PinnedDefaults | None = None
     """Defaults of the chart that the training keeps from its start. A training that started before
     version 0.4.0 has none, and takes only images and pull secrets from trainingPods."""
+
+    operator: ShortText | None = None
+    """The operator that runs the training, as namespace/name. Other operators leave it alone,
+    unless the annotation fedtrain.dev/operator names one of them."""
+
+    labels: Annotated[dict[str, ShortText], Field(max_length=MAX_COPIED_LABELS + 2)] | None = None
+    """The labels that the training had at its start, and that its Jobs get: Kueue's queue-name and
+    priority-class, and those in the chart's trainingPods.copiedLabels."""
+
+    pods: Literal["PerRound"] | None = None
+    """PerRound if the operator has given up resident pods, because Kueue manages the Jobs."""
 
     folders: ShortText = ""
     """Digest of the names of the participants that have a folder on the exchange volume."""

@@ -37,7 +37,7 @@ from fedoperator.api.network import Network
 from fedoperator.api.personalization import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import HEAD_SAMPLE_RATE, SAMPLE_RATE, Budget, Privacy
 from fedoperator.api.recipe import Recipe, RecipeOverride, build_command
-from fedoperator.api.scheduling import Scheduling
+from fedoperator.api.scheduling import QUEUE_LABEL, Scheduling
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.api.status import AssignedBy, TrainingStatus
 from fedoperator.api.strategy import StrategySpec
@@ -510,7 +510,7 @@ class TrainingSpec(Model):
     quarantine: Quarantine = Quarantine()
     pods: Literal["PerRound", "Resident"] = "PerRound"
     """PerRound: each round gets new pods, so waiting participants hold no resources. Resident: pods
-    stay between rounds, and keep what they have imported and loaded."""
+    stay between rounds, and keep what they have imported and loaded, unless Kueue manages them."""
 
     idle_timeout: Duration | None = None
     """Idle time after which a participant's resident pods are stopped, with one minute to exit. New
@@ -779,12 +779,20 @@ class Training(StatusModel):
             deleting="deletionTimestamp" in meta,
             spec=TrainingSpec.model_validate(document["spec"]),
             status=TrainingStatus.model_validate(document.get("status") or {}),
-        ).with_pinned_image()
+        ).with_pins()
 
-    def with_pinned_image(self) -> Self:
-        """The training with status.recipesImage as spec.trainer.image, unless that is set, so that
-        Jobs, hashes and offers are the same as if the user had written it."""
-        image, trainer = self.status.recipes_image, self.spec.trainer
-        if image is None or trainer.image is not None:
-            return self
-        return self.replace(spec=self.spec.replace(trainer=trainer.replace(image=image)))
+    @property
+    def queue(self) -> str | None:
+        """The LocalQueue that the spec names, or else the training's label."""
+        named = self.spec.scheduling.queue_name if self.spec.scheduling else None
+        return named or (self.status.labels or {}).get(QUEUE_LABEL)
+
+    def with_pins(self) -> Self:
+        """The training with status.recipesImage and status.pods in its spec, so that Jobs, hashes
+        and offers are the same as if the user had written them."""
+        spec, status = self.spec, self.status
+        if status.recipes_image is not None and spec.trainer.image is None:
+            spec = spec.replace(trainer=spec.trainer.replace(image=status.recipes_image))
+        if status.pods is not None and spec.pods != status.pods:
+            spec = spec.replace(pods=status.pods)
+        return self if spec is self.spec else self.replace(spec=spec)

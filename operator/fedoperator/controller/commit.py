@@ -23,7 +23,7 @@ from fedoperator.controller.job_placement import JobPlacement
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import claims, jobs
+from fedoperator.resources import claims, jobs, network_policies
 from fedoperator.resources.metadata import Object, format_time, is_owned
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.rounds.plan import Event, Plan
@@ -55,7 +55,10 @@ class Committer:
         clock: Callable[[], datetime] = lambda: datetime.now(UTC),
         *,
         defaults: PodDefaults = BUILT_IN,
+        name: str = "fedtrain/fedtrain",
     ) -> None:
+        self.name = name
+        """The operator's name, which it writes into every status; see `ownership`."""
         self._cluster = cluster
         self._is_leader = is_leader
         self._metrics = metrics
@@ -109,7 +112,7 @@ class Committer:
 
     async def write_status(self, stored: Object, status: TrainingStatus) -> Object | None:
         """Write the status and return the training as stored, or None if nothing has changed."""
-        old, new = stored.get("status"), status.to_dict()
+        old, new = stored.get("status"), status.replace(operator=self.name).to_dict()
         if old is not None and TrainingStatus.model_validate(old).to_dict() == new:
             return None
         self._require_leadership()
@@ -117,6 +120,15 @@ class Committer:
         meta = stored["metadata"]
         self._log_write("status", meta["namespace"], meta["name"], phase=new["phase"])
         return written
+
+    async def take_over(self, training: Training) -> None:
+        """Let this operator reach the pods of a training that another one has run so far."""
+        policy = network_policies.build_handover_policy(training, self._namespace)
+        if policy is not None:
+            policy["metadata"]["ownerReferences"] = [jobs.owner_reference(training)]
+            outcome = await self.create_object(training, policy, training.uid)
+            if isinstance(outcome, Problem):
+                raise errors.RequestRejected(outcome.message)
 
     async def _write_rounds(
         self, training: Training, rounds: Sequence[FederatedRound], plan: Plan
@@ -319,12 +331,17 @@ class Committer:
 
     async def post_events(self, training: Training, events: Sequence[Event]) -> None:
         """Post events about the training. Failures are only logged, as the status says it all."""
+        meta = {"name": training.name, "namespace": training.namespace, "uid": training.uid}
+        await self.post_events_about(meta, events)
+
+    async def post_events_about(self, meta: Object, events: Sequence[Event]) -> None:
+        """The same for the training with this metadata, whose spec may be unreadable."""
         now = self._clock()
         for number, event in enumerate(events[:MAX_EVENTS]):
             try:
-                await self._cluster.post_event(_build_event(training, event, now, number))
+                await self._cluster.post_event(_build_event(meta, event, now, number))
             except errors.ClusterError as error:
-                extra = {"training": training.name, "reason": error.reason, "error": str(error)}
+                extra = {"training": meta["name"], "reason": error.reason, "error": str(error)}
                 log.warning("failed to post event", extra=extra)
                 return
             self._metrics.count_write("event")
@@ -349,7 +366,7 @@ async def _compare_claim(
     return claims.compare(found[0], wanted) if found else None
 
 
-def _build_event(training: Training, event: Event, now: datetime, number: int) -> Object:
+def _build_event(meta: Object, event: Event, now: datetime, number: int) -> Object:
     """Build a core/v1 Event. Its name increases with time, because timestamps have whole seconds
     and kubectl breaks ties by name."""
     moment = int(now.timestamp() * 1e6) * 1000 + number
@@ -357,13 +374,13 @@ def _build_event(training: Training, event: Event, now: datetime, number: int) -
     return {
         "apiVersion": "v1",
         "kind": "Event",
-        "metadata": {"name": f"{training.name}.{moment:x}", "namespace": training.namespace},
+        "metadata": {"name": f"{meta['name']}.{moment:x}", "namespace": meta["namespace"]},
         "involvedObject": {
             "apiVersion": API_VERSION,
             "kind": training_api.KIND,
-            "name": training.name,
-            "namespace": training.namespace,
-            "uid": training.uid,
+            "name": meta["name"],
+            "namespace": meta["namespace"],
+            "uid": meta["uid"],
         },
         "reason": event.reason[:128],
         "message": event.message[:1024],

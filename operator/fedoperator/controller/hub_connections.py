@@ -38,6 +38,7 @@ class HubConnections:
         Raises HubUnreachable, because without reports finished participants would look late.
         """
         if training.spec.pods != "Resident":
+            self.forget(key)  # it had a hub until a queue turned resident pods off
             return (), None
         job = _find_hub_job(jobs)
         if job is None and training.status.terminal:

@@ -11,7 +11,7 @@ from fedoperator.api.training import Training
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.volume_tracker import VolumeTracker
-from fedoperator.resources import job_status
+from fedoperator.resources import job_status, queue_status
 from fedoperator.resources.labels import attempt_key, is_resident
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadStatus
@@ -48,6 +48,7 @@ async def observe(
             if len(problems) < MAX_EVENT_LOOKUPS:
                 try:
                     explained = await volumes.explain(workload, job, own_pods)
+                    explained = await _quote_kueue(cluster, explained, job)
                 except errors.ClusterError as error:
                     # Events only explain a delay, and every further read may be as slow.
                     extra = {"namespace": training.namespace, "error": str(error)}
@@ -63,6 +64,21 @@ async def observe(
         workloads.append(workload)
     lost_at = job_status.next_pod_lost_at(pod for group in pods.values() for pod in group)
     return tuple(workloads), lost_at if lost_at is not None and lost_at > now else None
+
+
+async def _quote_kueue(
+    cluster: AsyncKubeClient, workload: WorkloadStatus, job: Object
+) -> WorkloadStatus:
+    """Add what Kueue says about a Job that waits in one of its queues."""
+    if not (workload.queued and workload.queue):
+        return workload
+    try:
+        found = await cluster.list_kueue_workloads(job)
+    except errors.RequestRejected as error:
+        # A Role that was written for an earlier operator lacks this right.
+        log.warning("failed to list Kueue's Workloads", extra={"error": str(error)})
+        return workload
+    return queue_status.apply_workloads(workload, found)
 
 
 async def list_pods(

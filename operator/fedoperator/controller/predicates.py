@@ -1,5 +1,6 @@
 """Decides which watch events make the operator reconcile a training."""
 
+from fedoperator.controller import ownership
 from fedoperator.resources import job_status
 from fedoperator.resources.labels import is_remote
 from fedoperator.resources.metadata import View, is_deleting
@@ -7,9 +8,14 @@ from fedoperator.resources.metadata import View, is_deleting
 
 def needs_reconcile(training: View) -> bool:
     """Whether a change to a training matters. The operator writes the status itself, and reads
-    neither labels nor annotations."""
+    labels only at the start. See also `read_operators`."""
     observed = (training.get("status") or {}).get("observedGeneration")
     return observed != training["metadata"].get("generation") or is_deleting(training)
+
+
+def read_operators(training: View) -> tuple[str | None, str | None]:
+    """Who runs a training, and who is asked to. A change concerns both of them."""
+    return ownership.get_owner(training), ownership.get_requested(training)
 
 
 def is_urgent(job: View) -> bool:

@@ -31,6 +31,9 @@ REQUIRED: Sequence[Permission] = (
 GANG_PERMISSIONS: Sequence[Permission] = (("scheduling.k8s.io", "podgroups", "get create"),)
 """Needed only for `scheduling.gang`; if one is missing, the training gets an event."""
 
+QUEUE_PERMISSIONS: Sequence[Permission] = (("kueue.x-k8s.io", "workloads", "list"),)
+"""Needed only to quote Kueue; without them, a status cannot say why a Job waits in its queue."""
+
 LEASE_PERMISSIONS: Sequence[Permission] = (("coordination.k8s.io", "leases", "get create update"),)
 """The operator's permissions in the namespace of its lease."""
 

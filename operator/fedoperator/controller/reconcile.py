@@ -17,7 +17,7 @@ from fedoperator.api.round import FederatedRound, parse_round_number, round_name
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import validate
-from fedoperator.controller import job_observer, stale_list
+from fedoperator.controller import job_observer, ownership, stale_list
 from fedoperator.controller.cache import TrainingCache
 from fedoperator.controller.commit import Committer
 from fedoperator.controller.hub_connections import HubConnections
@@ -31,7 +31,14 @@ from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.resources.labels import is_user_copy
 from fedoperator.resources.metadata import Object, is_deleting, is_owned
-from fedoperator.rounds import activity, admission, continuation, resident_pods, training_status
+from fedoperator.rounds import (
+    activity,
+    admission,
+    continuation,
+    events,
+    resident_pods,
+    training_status,
+)
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import STARTUP_GRACE, Observed, Problem
 from fedoperator.rounds.plan import Plan
@@ -77,6 +84,8 @@ class Reconciler:
         self._clock = clock
         self._pod_groups = PodGroups(committer)
         self._caches: dict[Key, TrainingCache] = {}
+        self._left_alone: dict[Key, str] = {}
+        """The uids of the trainings about whose other operator this one has warned."""
 
     async def reconcile(self, key: Key) -> ReconcileResult:
         """Reconcile a training once. A ClusterError does not undo earlier writes."""
@@ -93,7 +102,11 @@ class Reconciler:
         stored = await self._get_training(key)
         if stored is None or is_deleting(stored):  # garbage collection deletes its Jobs
             self._forget(key)
+            self._left_alone.pop(key, None)
             return ReconcileResult(gone=stored is None)
+        if not ownership.may_reconcile(stored, self._committer.name):
+            await self._leave_alone(key, stored)
+            return ReconcileResult()
         training = await self._load_training(stored)
         if training is None:
             return ReconcileResult()
@@ -137,6 +150,15 @@ class Reconciler:
         except errors.Gone:
             return None
 
+    async def _leave_alone(self, key: Key, stored: Object) -> None:
+        """Drop the metrics and connections of another operator's training, and warn once."""
+        self._forget(key)
+        meta = stored["metadata"]
+        if self._left_alone.get(key) != meta["uid"] and not _read_status(stored).terminal:
+            self._left_alone[key] = meta["uid"]
+            warning = ownership.build_warning(stored, self._committer.name)
+            await self._committer.post_events_about(meta, [warning])
+
     async def _load_training(self, stored: Object) -> Training | None:
         """Parse the training, or mark it as blocked and return None if it cannot run."""
         try:
@@ -146,12 +168,15 @@ class Reconciler:
             return None
         if training.status.started_at is None:
             training = await self._restore_status(training)
+        elif training.status.operator not in (None, self._committer.name):
+            await self._committer.take_over(training)
         return training if training.status.terminal else await self._admit(stored, training)
 
     async def _admit(self, stored: Object, training: Training) -> Training | None:
         """Apply the chart's settings, or mark the training as blocked by them and return None."""
         status = training.status.replace(controller_image=self._controller_image)
-        training = admission.pin_defaults(training.replace(status=status), self._defaults)
+        labels = stored["metadata"].get("labels")
+        training = admission.pin_defaults(training.replace(status=status), self._defaults, labels)
         problems = list(admission.find_problems(training, self._defaults))
         # A suspension must still stop the pods, and it starts none for participants.
         if not problems or (training.spec.suspend and status.started_at is not None):
@@ -273,13 +298,25 @@ class Reconciler:
     async def _set_blocked(self, stored: Object, reason: str, message: str) -> None:
         """Mark the training as Blocked for a problem outside `decide`."""
         meta, old = stored["metadata"], _read_status(stored)
-        if old.terminal or is_deleting(stored):
+        if is_deleting(stored) or not ownership.may_reconcile(stored, self._committer.name):
+            return
+        if old.terminal:
+            await self._observe_late_edit(stored, old)
             return
         status = _blocked_status(old, meta.get("generation", 1), reason, message, self._clock())
         await self._committer.write_status(stored, status)
         key = (meta["namespace"], meta["name"])
         self._progress.forget(key)
         self._metrics.set_training(key, TrainingSnapshot(status=status))
+
+    async def _observe_late_edit(self, stored: Object, old: TrainingStatus) -> None:
+        """Do what `decide` does after an edit of a finished training, if it cannot be called."""
+        meta = stored["metadata"]
+        if old.observed_generation != meta["generation"]:
+            status = training_status.observe_edit(old, meta["generation"])
+            await self._committer.write_status(stored, status)
+            event = events.build_late_edit_event(meta["name"], status)
+            await self._committer.post_events_about(meta, [event])
 
 
 def _read_status(stored: Object) -> TrainingStatus:

@@ -47,6 +47,11 @@ class Settings:
     """Addresses of the name servers that pods of this cluster have in their resolv.conf."""
     training_pods: PodDefaults = field(default_factory=PodDefaults)
 
+    @property
+    def name(self) -> str:
+        """The name of this installation, which all of its replicas share."""
+        return f"{self.lease_namespace}/{self.lease_name}"
+
     @classmethod
     def from_environment(cls, environment: Mapping[str, str] = os.environ) -> Self:
         """Read the settings. Raises ValueError, naming the variable and the remedy."""

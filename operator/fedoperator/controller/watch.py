@@ -49,6 +49,7 @@ class TrainingInformer(Informer):
         name: str,
         uid: str,
         body: kopf.Body,
+        memo: kopf.Memo,
         **_: Any,
     ) -> None:
         key = (namespace or "", name)
@@ -59,7 +60,8 @@ class TrainingInformer(Informer):
             self._loop.call_soon_threadsafe(self._on_delete, key)
             return
         self._live_uids[key] = uids
-        if type != "MODIFIED" or predicates.needs_reconcile(body):
+        before, memo["operators"] = memo.get("operators"), predicates.read_operators(body)
+        if type != "MODIFIED" or predicates.needs_reconcile(body) or memo["operators"] != before:
             self._loop.call_soon_threadsafe(self._on_change, key)
 
     async def _on_job(

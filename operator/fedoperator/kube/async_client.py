@@ -4,6 +4,7 @@ Objects are created once, by POST, and never applied again. Every write has a pr
 and resourceVersion for a status update, and the uid for a deletion.
 """
 
+import contextlib
 import time
 from collections.abc import Collection, Sequence
 
@@ -17,7 +18,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.kube import errors, rest
 from fedoperator.kube.api_session import ApiSession
-from fedoperator.resources import jobs
+from fedoperator.resources import jobs, queue_status
 from fedoperator.resources.labels import JOB_UID_LABEL, TRAINING_LABEL, attempt_key, is_resident
 from fedoperator.resources.metadata import Object, get_label, is_deleting, is_owned
 
@@ -32,6 +33,9 @@ accepted, because resourceVersions go backward when a cluster is restored from a
 
 MAX_EVENTS = 20
 """Events read per object; only the last warning among them is used."""
+
+_KUEUE_VERSIONS = ("v1beta2", "v1beta1")
+"""Kueue serves the first since its release 0.15."""
 
 _COLLECTIONS = {
     "Event": (rest.CORE_GROUP, "events"),
@@ -117,6 +121,16 @@ class AsyncKubeClient:
         """List the events of a Job and of one pod that waits, such as a failure to mount."""
         waiting = [pod for pod in pods if (pod.get("status") or {}).get("phase") == "Pending"]
         return await self.list_events(job, *(waiting or pods)[:1])
+
+    async def list_kueue_workloads(self, job: Object) -> list[Object] | None:
+        """List Kueue's Workloads for a Job; None if the cluster does not have that resource."""
+        meta = job["metadata"]
+        selector = f"{queue_status.JOB_UID_LABEL}={meta['uid']}"
+        for version in _KUEUE_VERSIONS:
+            path = rest.path(f"/apis/kueue.x-k8s.io/{version}", meta["namespace"], "workloads", "")
+            with contextlib.suppress(errors.Gone):
+                return await self._list(path, selector)
+        return None
 
     async def list_events(self, *documents: Object) -> list[Object]:
         """List the events of some objects."""

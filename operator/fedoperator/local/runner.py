@@ -338,9 +338,12 @@ class Runner:
         number = self._training.status.round
         records = [self._get_round(n) for n in (number - 1, number, number + 1) if n >= 0]
         known = [record for record in records if record is not None]
-        training = self._training
+        spec = self._training.spec
+        if spec.scheduling is not None:  # this machine has no queue
+            spec = spec.replace(scheduling=None)
         if self.takes_turns:
-            training = training.replace(spec=training.spec.replace(pods="PerRound"))
+            spec = spec.replace(pods="PerRound")
+        training = self._training.replace(spec=spec)
         now = datetime.now(UTC)
         if now - self._decided_at > _LONGEST_PAUSE:
             self._watching_since = now

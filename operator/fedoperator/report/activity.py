@@ -17,7 +17,7 @@ from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import absence
 from fedoperator.rounds.activity import format_left
 from fedoperator.rounds.activity_text import STAGES, format_steps, format_until, list_figures
-from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, UPLOADING
+from fedoperator.rounds.observed import DOWNLOADING, QUEUED, SITE_AWAY, UPLOADING
 from fedtrain.contract import Role
 
 MAX_ROWS = 12
@@ -46,7 +46,7 @@ _WAITS = {
     SITE_AWAY: "site away",
     DOWNLOADING: "downloading",
     UPLOADING: "uploading",
-    "Queued": "queued",
+    QUEUED: "queued",
 }
 
 

@@ -6,11 +6,12 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.protocol.offers import Progress
-from fedoperator.resources import labels, pod_events, pod_status
+from fedoperator.resources import labels, pod_status, queue_status
 from fedoperator.resources.metadata import View, get_label, is_deleting
 from fedoperator.resources.remote_job_status import read_heard_at, read_progress
 from fedoperator.resources.task_result import TaskResult, reason_at_site
 from fedoperator.rounds.observed import (
+    QUEUED,
     SITE_AWAY,
     STARTUP_GRACE,
     UPLOAD_FAILING,
@@ -58,25 +59,16 @@ def is_waiting(job: View, now: datetime) -> bool:
 
 def needs_events(workload: WorkloadStatus) -> bool:
     """Whether a workload is pending for a reason that its pods do not show, or only in part."""
-    is_vague = workload.problem is None or workload.problem.reason in {*UNSCHEDULED, "Queued"}
+    is_vague = workload.problem is None or workload.problem.reason in {*UNSCHEDULED, QUEUED}
     return workload.state is WorkloadState.PENDING and is_vague
 
 
 def apply_events(
     workload: WorkloadStatus, pods: Sequence[View], events: Sequence[View]
 ) -> WorkloadStatus:
-    if not workload.queued:
-        return replace(workload, problem=pod_status.explain_pending(pods, events))
-    # Kueue says why it took a Job back. It never resumes one whose workload it has deactivated.
-    stopped = pod_events.find_last_event(e for e in events if e.get("reason") == "Stopped")
-    if stopped is None or workload.problem is None:
-        return workload
-    cause = stopped.get("message") or ""
-    message = f"{workload.problem.message}; Kueue stopped the Job: {cause}"
-    if "deactivated" not in cause:
-        return replace(workload, problem=replace(workload.problem, message=message))
-    message = f"Kueue stopped the Job: {cause}; to queue it again, delete Job {workload.name}"
-    return replace(workload, problem=Problem(reason="JobSuspended", message=message))
+    if workload.queued:
+        return queue_status.apply_events(workload, events)
+    return replace(workload, problem=pod_status.explain_pending(pods, events, workload.key.role))
 
 
 def read_job(
@@ -101,8 +93,12 @@ def read_job(
     )
     if labels.is_remote(job):  # the site runs it even if a queue (Kueue) has suspended it
         return apply_progress(replace(workload, at_site=True), read_progress(job))
+    queue = get_label(job, QUEUE_LABEL) or ""
+    workload = replace(workload, queue=queue)
     if is_suspended(job) and not (failed or succeeded):
-        return replace(workload, problem=_explain_suspension(job), queued=True)
+        return replace(workload, problem=queue_status.explain_suspension(queue), queued=True)
+    if queue and (started := (job.get("status") or {}).get("startTime")):
+        workload = replace(workload, admitted_at=datetime.fromisoformat(started))
     # An injected sidecar may fail the Job when it is stopped, although our containers succeeded.
     if failed and pod_status.count_succeeded(pods, key.role) < _nodes(job):
         return pod_status.read_failure(failed, pods, key.role).apply_to(workload)
@@ -190,12 +186,3 @@ def _detect_missing_gateway(job: View, now: datetime) -> Problem | None:
     site = get_label(job, labels.SITE_LABEL)
     message = f"no gateway is offering the task to site {site!r}; set gateway.host in the chart"
     return Problem(reason="GatewayMissing", message=message)
-
-
-def _explain_suspension(job: View) -> Problem:
-    queue = get_label(job, QUEUE_LABEL)
-    if queue is None:
-        message = "the Job was suspended; set its own spec.suspend to false to resume it"
-        return Problem(reason="JobSuspended", message=message)
-    message = f"waiting in queue {queue!r}; see `kubectl get workloads.kueue.x-k8s.io`"
-    return Problem(reason="Queued", message=message)

@@ -41,9 +41,6 @@ from fedtrain.contract import Exit, Role
 RENDEZVOUS_PORT = 29500
 """Port of the torchrun rendezvous; the default of PyTorch."""
 
-DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-"""Default requests of pods that run the controller image or unmask a sealed sum."""
-
 REMOTE_SCHEDULING_GATE = "fedtrain.dev/at-a-site"
 
 
@@ -84,7 +81,7 @@ def owner_reference(training: Training) -> Object:
 
 
 def _core_object(training: Training, kind: str, name: str, spec: Object) -> Object:
-    labels = {TRAINING_LABEL: training.name}
+    labels = pod_settings.copy_labels(training) | {TRAINING_LABEL: training.name}
     metadata = {"name": name, "namespace": training.namespace, "labels": labels}
     return {"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec}
 
@@ -165,10 +162,10 @@ def build_job(
         document["metadata"]["labels"][SITE_LABEL] = workload.site
         document["metadata"]["annotations"][OFFER_ANNOTATION] = offer
         return {**document, "spec": _remote_job_spec(workload)}
-    queue = training.spec.scheduling.queue_name if training.spec.scheduling else None
-    if queue is not None:
-        # Label only the Job, because Kueue would also admit each labeled pod.
+    document["metadata"]["labels"] = (training.status.labels or {}) | labels
+    if (queue := training.queue) is not None:
         document["metadata"]["labels"][QUEUE_LABEL] = queue
+    defaults = pod_settings.select_defaults(training, defaults)
     workload = pod_settings.add_default_resources(workload, defaults)
     settings = pod_settings.resolve_workload(workload, defaults)
     metadata = {"labels": settings.labels | labels}
@@ -189,7 +186,7 @@ def build_job(
             "template": {
                 "metadata": metadata,
                 "spec": {
-                    **_pod_spec(workload, controller_image),
+                    **_pod_spec(workload, controller_image, defaults),
                     **settings.spec,
                     **_topology_spread(workload, labels),
                     **_pod_affinity(workload, labels),
@@ -351,7 +348,7 @@ def _failure_rules(role: Role) -> list[Object]:
     ]
 
 
-def _pod_spec(workload: Workload, controller_image: str) -> Object:
+def _pod_spec(workload: Workload, controller_image: str, defaults: PodDefaults) -> Object:
     trainer = workload.trainer or TrainerFields()
     sources, mounts = volumes.build_volumes(workload)
     pod: Object = {
@@ -359,14 +356,14 @@ def _pod_spec(workload: Workload, controller_image: str) -> Object:
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "subdomain": workload.service,
-        "containers": [_container(workload, controller_image, mounts)],
+        "containers": [_container(workload, controller_image, mounts, defaults)],
         "volumes": sources,
     }
     scheduling = workload.training.spec.scheduling
-    defaults = {} if scheduling is None else scheduling.to_dict()
-    given = defaults | trainer.to_dict()
+    usual = {} if scheduling is None else scheduling.to_dict()
+    given = usual | trainer.to_dict()
     if workload.checks_custom_strategy:
-        pod["initContainers"] = [_strategy_check_container(workload.training.spec)]
+        pod["initContainers"] = [_strategy_check_container(workload.training.spec, defaults)]
         # It must not leave files in the /tmp, and so the HOME, of the container that follows.
         sources.append({"name": "strategy-tmp", "emptyDir": {}})
     for name in ("runtimeClassName", "priorityClassName", "schedulerName", "resourceClaims"):
@@ -377,15 +374,18 @@ def _pod_spec(workload: Workload, controller_image: str) -> Object:
     return pod
 
 
-def choose_resources(workload: Workload) -> Object | None:
+def choose_resources(workload: Workload, defaults: PodDefaults = BUILT_IN) -> Object | None:
     """The requests and limits of a workload's container, if it has any."""
     own = (workload.trainer or workload.training.spec.aggregation).resources
     if own is not None:
         return own.to_dict()
-    return DEFAULT_RESOURCES if workload.trainer is None or workload.key.role is Role.OPEN else None
+    runs_own_code = workload.trainer is None or workload.key.role is Role.OPEN
+    return defaults.aggregation_resources.to_dict() if runs_own_code else None
 
 
-def _container(workload: Workload, controller_image: str, mounts: list[Object]) -> Object:
+def _container(
+    workload: Workload, controller_image: str, mounts: list[Object], defaults: PodDefaults
+) -> Object:
     trainer = workload.trainer
     container: Object = {
         "name": str(workload.key.role),
@@ -394,7 +394,7 @@ def _container(workload: Workload, controller_image: str, mounts: list[Object]) 
         "securityContext": dict(CONTAINER_SECURITY_CONTEXT),
         "terminationMessagePolicy": "File",
     }
-    if (resources := choose_resources(workload)) is not None:
+    if (resources := choose_resources(workload, defaults)) is not None:
         container["resources"] = resources
     if trainer is None:
         aggregation = workload.training.spec.aggregation
@@ -413,12 +413,14 @@ def _container(workload: Workload, controller_image: str, mounts: list[Object]) 
     if trainer.resource_claims:
         claims = [{"name": claim.name} for claim in trainer.resource_claims]
         container["resources"] = {**container.get("resources", {}), "claims": claims}
+    if defaults.read_only_root_filesystem:
+        container["securityContext"]["readOnlyRootFilesystem"] = True
     if trainer.ipc_lock:
         container["securityContext"]["capabilities"] = {"drop": ["ALL"], "add": ["IPC_LOCK"]}
     return container
 
 
-def _strategy_check_container(spec: TrainingSpec) -> Object:
+def _strategy_check_container(spec: TrainingSpec, defaults: PodDefaults) -> Object:
     """The init container that loads a Custom strategy before anybody trains. Its pod mounts the
     whole exchange volume and may have the hub's token, but this container gets neither."""
     return {
@@ -427,7 +429,7 @@ def _strategy_check_container(spec: TrainingSpec) -> Object:
         "command": ["python", "-m", *(word.replace("$", "$$") for word in strategy_check(spec))],
         "env": [{"name": "HOME", "value": "/tmp"}],  # noqa: S108 - an emptyDir of the pod
         "volumeMounts": [{"name": "strategy-tmp", "mountPath": "/tmp"}],  # noqa: S108
-        "resources": spec.aggregation.to_dict().get("resources", DEFAULT_RESOURCES),
+        "resources": (spec.aggregation.resources or defaults.aggregation_resources).to_dict(),
         "securityContext": {**CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
         "terminationMessagePolicy": "File",
     }

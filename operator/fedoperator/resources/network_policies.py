@@ -71,6 +71,18 @@ def build_policies(
     return found
 
 
+def build_handover_policy(training: Training, operator_namespace: str) -> Object | None:
+    """Admit an operator that takes a training over. The existing policies name the namespace of
+    the first operator, and are never updated."""
+    if training.spec.network.policy == "None":
+        return None
+    operator = [_select_operator(operator_namespace)]
+    ports = [*_HUB_PORTS, {"protocol": "TCP", "port": contract.PROGRESS_PORT}]
+    rule = {"from": operator, "ports": ports}
+    name = f"operator.{operator_namespace}"
+    return _policy(training, name, _training_pods(training), ingress=[rule])
+
+
 def _default_deny(training: Training, name_servers: Sequence[str]) -> Object:
     """Forbid all connections of a training's pods except DNS and network.allPodsEgress. Other
     policies allow more."""

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from fedoperator.api.field_types import SHARED_MEMORY_PATH, parse_quantity
 from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.recipe import build_command
+from fedoperator.api.scheduling import KUEUE_LABELS
 from fedoperator.api.trainer import Resources, TrainerFields, count_accelerators
 from fedoperator.api.training import Security, Training
 from fedoperator.resources.metadata import Object
@@ -44,7 +45,7 @@ def resolve_settings(
     Args:
         runs_chart_image: whether the pod runs an image that the chart names.
     """
-    defaults, trainer = _select_defaults(training, defaults), trainer or TrainerFields()
+    defaults, trainer = select_defaults(training, defaults), trainer or TrainerFields()
     secrets = [*(trainer.image_pull_secrets or ()), *defaults.image_pull_secrets]
     # A pod that names any pull secret loses those of its ServiceAccount, so it gets the release's
     # only where they exist and fit.
@@ -60,11 +61,19 @@ def resolve_settings(
         "serviceAccountName": trainer.service_account_name,
     }
     strict = training.spec.network.policy == "Strict"
+    labels = defaults.build_labels(is_strict=strict) | (trainer.pod_labels or {})
     return PodSettings(
-        labels=defaults.build_labels(is_strict=strict) | (trainer.pod_labels or {}),
+        labels=copy_labels(training) | labels,
         annotations=defaults.build_annotations(is_strict=strict) | (trainer.pod_annotations or {}),
         spec={name: value for name, value in spec.items() if value},
     )
+
+
+def copy_labels(training: Training) -> dict[str, str]:
+    """The training's labels that its pods and claim get. Those of Kueue are only for Jobs, because
+    Kueue would admit each labeled pod once more."""
+    pinned = training.status.labels or {}
+    return {key: value for key, value in pinned.items() if key not in KUEUE_LABELS}
 
 
 def resolve_workload(workload: Workload, defaults: PodDefaults) -> PodSettings:
@@ -81,7 +90,7 @@ def resolve_workload(workload: Workload, defaults: PodDefaults) -> PodSettings:
 
 def add_default_resources(workload: Workload, defaults: PodDefaults) -> Workload:
     """Give a recipe requests, and several GPUs shared memory, unless the trainer sets its own."""
-    defaults, trainer = _select_defaults(workload.training, defaults), workload.trainer
+    defaults, trainer = select_defaults(workload.training, defaults), workload.trainer
     if trainer is None:
         return workload
     requests = {name: n for name, n in defaults.recipe_requests.items() if parse_quantity(n)}
@@ -98,9 +107,9 @@ def add_default_resources(workload: Workload, defaults: PodDefaults) -> Workload
     return replace(workload, trainer=trainer)
 
 
-def _select_defaults(training: Training, defaults: PodDefaults) -> PodDefaults:
+def select_defaults(training: Training, defaults: PodDefaults) -> PodDefaults:
     """A training that started before 0.4.0 keeps its pods, which fit its nodes and volumes. It gets
-    only the pull secrets, because an upgrade changes the controller image."""
+    only the pull secrets and resources of the controller image, which an upgrade changes."""
     if training.status.pod_defaults is not None:
         return defaults
     return PodDefaults(
@@ -109,6 +118,7 @@ def _select_defaults(training: Training, defaults: PodDefaults) -> PodDefaults:
         allow_consolidation=True,
         allow_sidecars=True,
         recipe_requests={},
+        aggregation_resources=defaults.aggregation_resources,
         shared_memory_per_gpu=0,
     )
 

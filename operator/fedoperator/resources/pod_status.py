@@ -33,6 +33,9 @@ _NODE_RESTART_REASONS = frozenset({"Unknown", "ContainerStatusUnknown"})
 _FORBIDDEN_PREFIX = re.compile('^.*?Error creating: pods "[^"]*" is forbidden: ')
 """Removed from the event about a rejected pod, because the pod's name changes with every try."""
 
+_ABOUT_RESOURCES = re.compile("must specify|usage per|per (Container|Pod)|limit.*required")
+"""How a ResourceQuota, a LimitRange or a policy rejects the requests and limits of a pod."""
+
 
 def count_succeeded(pods: Iterable[View], role: Role) -> int:
     """How many of fedtrain's own containers have succeeded."""
@@ -75,13 +78,18 @@ def read_failure(condition: View, pods: Sequence[View], role: Role) -> TaskResul
     return TaskResult.from_failure(Failure.COUNTED, reason, text)
 
 
-def explain_pending(pods: Sequence[View], events: Sequence[View]) -> Problem | None:
-    """Why a Job is not ready, according to its pods or else its last warning event."""
+def explain_pending(
+    pods: Sequence[View], events: Sequence[View], role: Role | None = None
+) -> Problem | None:
+    """Why a Job is not ready, according to its pods or else its last warning event. `role` is that
+    of its task, if it has one."""
     for pod in pods:
         if problem := _explain_waiting_container(pod) or _explain_unschedulable(pod):
             return problem
     if last := pod_events.find_last_warning(events, pods):
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
+        if role and last.get("reason") == "FailedCreate" and _ABOUT_RESOURCES.search(text):
+            text += f"; {_locate_resources(role)}"
         return Problem(reason=last.get("reason") or "Waiting", message=text)
     for pod in pods:
         name, scheduler = pod["metadata"].get("name"), (pod.get("spec") or {}).get("schedulerName")
@@ -235,6 +243,17 @@ def _completion_index(pod: View) -> int:
     text = str((pod.get("metadata", {}).get("annotations") or {}).get(INDEX_ANNOTATION, ""))
     # Anyone who may edit pods can put any text into the annotation.
     return int(text) if re.fullmatch("[0-9]{1,9}", text) else 0
+
+
+def _locate_resources(role: Role) -> str:
+    """Where the user sets the requests and limits of pods with this role."""
+    chart = "the chart's trainingPods.aggregationResources"
+    if role is Role.OPEN:
+        return f"set this pod's resources in {chart}, and delete the Job"
+    field = f"spec.{_resources_field(role)}.resources"
+    if role.traits.runs_script:
+        return f"suspend the training, and set this pod's resources in {field}"
+    return f"set this pod's resources in {field}, or for all trainings in {chart}"
 
 
 def _resources_field(role: Role) -> str:

@@ -2,24 +2,30 @@
 finds what the chart lacks or forbids."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from fedoperator.api import site
 from fedoperator.api.pod_defaults import CHART_KEY, PodDefaults
+from fedoperator.api.scheduling import KUEUE_LABELS
 from fedoperator.api.status import PinnedDefaults
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import Problem
 
 
-def pin_defaults(training: Training, defaults: PodDefaults) -> Training:
-    """The training as the operator runs it. Whatever its status has pinned already stays."""
+def pin_defaults(
+    training: Training, defaults: PodDefaults, labels: Mapping[str, str] | None = None
+) -> Training:
+    """The training as the operator runs it, given the `labels` of its metadata. Whatever its status
+    has pinned already stays."""
     spec, status = training.spec, training.status
     if status.started_at is None and status.pod_defaults is None:
         pinned = PinnedDefaults(security_assigned_by=defaults.security_assigned_by)
-        status = status.replace(pod_defaults=pinned)
+        keys = {*KUEUE_LABELS, *defaults.copied_labels}
+        copied = {key: value for key, value in (labels or {}).items() if key in keys and value}
+        status = status.replace(pod_defaults=pinned, labels=copied or None)
     if status.recipes_image is None and spec.lacks_image:
         status = status.replace(recipes_image=defaults.recipes_image or None)
-    return training.replace(status=status).with_pinned_image()
+    return training.replace(status=status).with_pins()
 
 
 def find_problems(training: Training, defaults: PodDefaults) -> Iterator[Problem]:

@@ -1,6 +1,6 @@
 """The inputs that `decide` passes to every step of one reconciliation."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Self
@@ -9,7 +9,7 @@ from fedoperator.api.base import truncate_time
 from fedoperator.api.round import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import resident_pods, retry
-from fedoperator.rounds.observed import AttemptKey, Observed, Problem, WorkloadStatus
+from fedoperator.rounds.observed import AttemptKey, Observed, Problem, WorkloadState, WorkloadStatus
 from fedoperator.rounds.resident_pods import HUB, ResidentJob
 from fedtrain.contract import Role
 
@@ -23,6 +23,9 @@ class Context:
         resident_jobs: the Jobs of resident pods and of the hub, by `AttemptKey.resident`.
         prepared: whether the folders, the base model and any hub are ready for participants.
         watching_since: as in `Observed`.
+        has_queue: whether Kueue manages any Job in this cluster.
+        room_since: when a participant's Job in this cluster last succeeded, which freed its
+            resources, or `now` while one is running.
     """
 
     training: Training
@@ -32,6 +35,8 @@ class Context:
     resident_jobs: Mapping[str, ResidentJob] = field(default_factory=dict)
     prepared: bool = False
     watching_since: datetime | None = None
+    has_queue: bool = False
+    room_since: datetime | None = None
 
     @classmethod
     def from_observed(cls, training: Training, observed: Observed, now: datetime) -> Self:
@@ -39,7 +44,12 @@ class Context:
         residents = resident_pods.find_jobs(training.spec, observed, now)
         workloads = resident_pods.merge_reports(observed)
         since = observed.watching_since and truncate_time(observed.watching_since)
-        return cls(training, workloads, observed.problems, now, residents, watching_since=since)
+        return cls(
+            *(training, workloads, observed.problems, now, residents),
+            watching_since=since,
+            has_queue=any(job.queue for job in observed.workloads),
+            room_since=_find_room_since(observed.workloads, now),
+        )
 
     @property
     def spec(self) -> TrainingSpec:
@@ -84,3 +94,15 @@ class Context:
     def clamp(self, moment: datetime | None) -> datetime:
         """`moment`, or now if it is None or (because another operator's clock ran ahead) later."""
         return self.now if moment is None else min(moment, self.now)
+
+
+def _find_room_since(jobs: Iterable[WorkloadStatus], now: datetime) -> datetime | None:
+    moments = []
+    for job in jobs:
+        if job.at_site or job.resident or not job.key.participant:
+            continue
+        if job.state is WorkloadState.READY:
+            return now
+        if job.state is WorkloadState.SUCCEEDED and job.ended_at is not None:
+            moments.append(min(job.ended_at, now))
+    return max(moments, default=None)

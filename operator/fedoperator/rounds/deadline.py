@@ -2,9 +2,10 @@
 
 Its time starts when all of its pods are ready, so waiting in a queue or for a node does not count.
 Once the quorum has reported, a participant that has not started gets one more `quorum.deadline` to
-do so. No deadline runs while the training is suspended, and tasks that have not started are never
-late while a participant's folder or the hub is missing, or while they wait for their turn in
-`fedtrain run`, which is sure to come.
+do so. That time runs only once it has had its turn: after Kueue has admitted its Job, or without
+Kueue, after the other participants have freed their resources. No deadline runs while the training
+is suspended, and tasks that have not started are never late while a participant's folder or the hub
+is missing, or while they wait for their turn in `fedtrain run`, which is sure to come.
 
 A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
 because another attempt would only train again and then meet the same line. So does a site that went
@@ -19,7 +20,16 @@ from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus, any_o
 from fedoperator.api.training import Quorum
 from fedoperator.rounds import absence, outages
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, UPLOAD_FAILING, UPLOADING, Failure
+from fedoperator.rounds.observed import (
+    DOWNLOADING,
+    INADMISSIBLE,
+    LACKING_ROOM,
+    QUEUED,
+    SITE_AWAY,
+    UPLOAD_FAILING,
+    UPLOADING,
+    Failure,
+)
 from fedtrain.contract import Role
 
 OPENING_TIMEOUT = timedelta(minutes=30)
@@ -135,11 +145,35 @@ def _clock_ends_at(
 def _due_at(context: Context, rnd: FederatedRound, role: Role, task: TaskStatus) -> datetime | None:
     """When an open task becomes late, unless it gets an extension."""
     due = _clock_ends_at(role, task, rnd.status, context.spec.quorum)
+    if due is not None and task.state != "Running" and context.spec.site_for(task.name) is None:
+        due = _allow_for_turn(context, rnd, role, task, due)
     job = context.find_site_job(role, rnd.spec.round, task)
     if job is not None and task.state == "Invited":
         is_vital = absence.can_fail_training(context.spec, role, rnd.status)
         due = task.not_before if is_vital else due
     return _postpone(context, rnd, role, task, due)
+
+
+def _allow_for_turn(
+    context: Context, rnd: FederatedRound, role: Role, task: TaskStatus, due: datetime
+) -> datetime | None:
+    """Give a task in this cluster a whole deadline to start from when its turn came. Returns None
+    while it still waits for that."""
+    job, limit = (
+        context.find_job(role, rnd.spec.round, task),
+        _time_limit(role, context.spec.quorum),
+    )
+    assert limit is not None, "the task is due at some time"
+    joins_queue = job is None and context.has_queue and not task.reason
+    if joins_queue or task.reason in (QUEUED, INADMISSIBLE):
+        return None
+    if job is not None and job.queue and not job.queued:
+        return None if job.admitted_at is None else max(due, job.admitted_at + limit)
+    # A pod that has just got its node no longer has a reason.
+    may_lack_room = task.state == "Invited" and task.reason in ("", *LACKING_ROOM)
+    if may_lack_room and context.room_since is not None:
+        return max(due, context.room_since + limit)
+    return due
 
 
 def _postpone(

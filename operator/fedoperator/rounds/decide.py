@@ -64,9 +64,9 @@ def decide(
     """
     if training.deleting:
         return Plan(status=training.status)
-    context = Context.from_observed(training, observed, now)
+    context = Context.from_observed(training.with_pins(), observed, now)
     if training.status.terminal:
-        return _plan_shutdown(context, observed)
+        return _plan_finished(context, observed)
 
     before = {rnd.spec.round: rnd for rnd in stored}
     rounds = _sync_rounds(context, before)
@@ -80,6 +80,16 @@ def decide(
     changed = tuple(rnd for number, rnd in sorted(rounds.items()) if rnd != before.get(number))
     new_events = events.build_events(training.spec, training.status, status, before, rounds)
     return replace(plan, rounds=changed, events=new_events)
+
+
+def _plan_finished(context: Context, observed: Observed) -> Plan:
+    """The plan for a training that has ended earlier, and that somebody may have edited since."""
+    training, plan = context.training, _plan_shutdown(context, observed)
+    if not context.spec_changed:
+        return plan
+    status = training_status.observe_edit(training.status, training.generation)
+    event = events.build_late_edit_event(training.name, status)
+    return replace(plan, status=status, events=(event,))
 
 
 def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
@@ -150,7 +160,7 @@ def _plan_workloads(
     context: Context, status: TrainingStatus, observed: Observed, rounds: Rounds
 ) -> Plan:
     """The Jobs to create and delete, and the tasks for resident pods, under the new status."""
-    context = replace(context, training=context.training.replace(status=status))
+    context = replace(context, training=context.training.replace(status=status).with_pins())
     if status.terminal:
         return _plan_shutdown(context, observed)
     # The next reconciliation reads only the last two rounds, so earlier tasks get no pods.

@@ -15,6 +15,7 @@ from fedoperator.rounds import (
     initial_model,
     privacy_budget,
     quarantine,
+    queueing,
     round_warnings,
     scoring,
     totals,
@@ -41,6 +42,7 @@ def build_events(
         for text in score_warnings.find_warnings(spec):
             found.append(Event(reason=score_warnings.REASON, message=text, warning=True))
     found.extend(_direction_events(spec, before, after))
+    found.extend(queueing.list_events(before, after))
     for number, rnd in sorted(rounds_after.items()):
         old = rounds_before.get(number)
         old_status = old.status if old else RoundStatus()
@@ -68,6 +70,18 @@ def build_events(
     if after.phase != before.phase and after.phase in ("Suspended", "Succeeded"):
         found.append(Event(reason=after.phase, message=after.message))
     return tuple(found)
+
+
+def build_late_edit_event(name: str, status: TrainingStatus) -> Event:
+    """The warning about an edit of a finished training."""
+    remedy = "delete it and apply it again"
+    if status.phase == "Succeeded":
+        remedy = f"create a new training with spec.model.from: {name}"
+    message = (
+        f"the training has {status.phase.lower()}, so edits other than of spec.shareResult and "
+        f"spec.history have no effect; to train more, {remedy}"
+    )
+    return Event(reason="EditIgnored", message=message, warning=True)
 
 
 def _direction_events(

@@ -24,6 +24,7 @@ from fedoperator.rounds import (
 )
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
+    QUEUED,
     RESULT_LOST,
     STARTUP_GRACE,
     UPLOADING,
@@ -113,7 +114,7 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
     if job.queued or (job.problem is not None and job.problem.reason in absence.AWAITS_CONSENT):
         # An attempt that a queue (Kueue) evicts or a data owner stops starts over with its full
         # deadline.
-        problem = job.problem or Problem(reason="Queued", message="")
+        problem = job.problem or Problem(reason=QUEUED, message="")
         return _mark_waiting(_restart_deadline(task), problem)
     if job.state is WorkloadState.READY:
         running = task.state == "Running"

@@ -21,6 +21,15 @@ NODE_PRESSURE = "NodePressure"
 SITE_AWAY = "SiteAway"
 """Reason of a task whose site's agent no longer answers; its pods may still be running."""
 
+QUEUED = "Queued"
+"""Reason of a task whose Job waits for its turn in one of Kueue's queues."""
+
+INADMISSIBLE = "Inadmissible"
+"""Reason of a task whose Job Kueue cannot admit, for example because its queue does not exist."""
+
+LACKING_ROOM = ("Unschedulable", "FailedCreate")
+"""Reasons of pods that wait for a node or a quota, which other pods may free when they end."""
+
 DOWNLOADING, UPLOADING = "Downloading", "Uploading"
 """Reasons of a task whose transfer to or from its site is making progress."""
 
@@ -82,6 +91,8 @@ class WorkloadStatus:
         resident: whether the pods stay after their task and take further ones.
         spec_hash: `resident_pods.hash_spec` when the pods were created, or empty if unknown.
         queued: whether the Job waits in a queue, or a user has suspended it.
+        queue: the LocalQueue in which Kueue manages the Job, whoever chose it, or empty.
+        admitted_at: when that queue last let the Job start, or None while it has not started.
         awaits_turn: whether `fedtrain run` will start it as soon as other workloads have ended.
         at_site: whether it is offered to a site.
         heard_at: the last time at which the gateway knows that it was still running at its site.
@@ -101,6 +112,8 @@ class WorkloadStatus:
     resident: bool = False
     spec_hash: str = ""
     queued: bool = False
+    queue: str = ""
+    admitted_at: datetime | None = None
     awaits_turn: bool = False
     at_site: bool = False
     heard_at: datetime | None = None

@@ -242,6 +242,8 @@ def should_delete(
     """Whether the operator must delete the Job of resident pods."""
     who = job.key.resident
     resident = residents.get(who)
+    if spec.pods != "Resident":  # see `queueing`
+        return True
     if resident is None or resident.job.uid != job.uid or resident.expired:
         return True
     if who != HUB and spec.party(job.key.participant) is None:

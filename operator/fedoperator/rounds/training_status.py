@@ -32,6 +32,7 @@ from fedoperator.rounds import (
     personalization,
     privacy_budget,
     quarantine,
+    queueing,
     quorum,
     scoring,
     secagg,
@@ -39,6 +40,9 @@ from fedoperator.rounds import (
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
     DOWNLOADING,
+    INADMISSIBLE,
+    LACKING_ROOM,
+    QUEUED,
     SIDECAR_RUNS,
     SITE_AWAY,
     UPLOAD_FAILING,
@@ -53,10 +57,7 @@ from fedtrain.contract import Role
 _TRANSIENT = frozenset({"Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"})
 """Reasons of failures that rarely recur in the next attempt, and so do not block a training."""
 
-_HARMLESS = frozenset({"", DOWNLOADING, *_TRANSIENT})
-
-_WAITING_FOR_CAPACITY = frozenset({"Queued", "Unschedulable", "FailedCreate"})
-"""Reasons of pods that wait for resources, which other pods may free when they end."""
+_HARMLESS = frozenset({"", DOWNLOADING, QUEUED, *_TRANSIENT})
 
 _CANNOT_FINISH = frozenset(
     {SIDECAR_RUNS, SITE_AWAY, UPLOAD_FAILING, "ConsentWithdrawn", "ExchangeFull", "ExchangeFailed"}
@@ -94,7 +95,10 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         "participants": _count_participants(current.status.participants, len(out)),
         "quarantine": _format_quarantine(out),
         "personalized": current.status.personalized,
+        "lost_updates": _count_lost_updates(training, rounds) or None,
     }
+    if queueing.must_leave_resident_pods(context, rounds.values()):
+        update["pods"] = "PerRound"
     update |= _folder_fields(training, rounds.values()) | _metric_fields(training, rounds)
     update |= _model_fields(training, rounds)
     new = old.replace(**update)
@@ -113,6 +117,12 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         finished_at=now if phase in ("Succeeded", "Failed") else None,
         conditions=_build_conditions(training, phase, problem, now),
     )
+
+
+def observe_edit(status: TrainingStatus, generation: int) -> TrainingStatus:
+    """The status of a finished training after an edit, for which Helm and Flux wait."""
+    conditions = [one.replace(observed_generation=generation) for one in status.conditions]
+    return status.replace(observed_generation=generation, conditions=conditions)
 
 
 def restore(training: Training, rnd: FederatedRound) -> Training:
@@ -142,6 +152,15 @@ def _published_rounds(rounds: Rounds) -> list[FederatedRound]:
 def _newest_model(training: Training, rounds: Rounds) -> GlobalModel | None:
     published = _published_rounds(rounds)
     return published[-1].status.global_model if published else training.status.global_model
+
+
+def _count_lost_updates(training: Training, rounds: Rounds) -> int:
+    """The count in the status, plus the losses of the rounds that it does not know as published."""
+    count, known = training.status.lost_updates or 0, training.status.global_model
+    for rnd in _published_rounds(rounds):
+        if known is None or rnd.spec.round > known.round:
+            count += sum(p.is_lost and p.state != "Dropped" for p in rnd.status.participants)
+    return count
 
 
 def _model_fields(training: Training, rounds: Rounds) -> dict[str, object]:
@@ -283,6 +302,8 @@ def _describe_success(training: Training, rounds: Rounds) -> Problem:
     count, early = max(rounds) - abandoned, max(rounds) < spec.rounds
     text = f"{pluralize(count, 'round')} published"
     text += f", {abandoned} abandoned" if abandoned else ""
+    if lost := _count_lost_updates(training, rounds):
+        text += f"; {pluralize(lost, 'update')} {'was' if lost == 1 else 'were'} lost"
     text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
     if missed := evaluation.describe_missed(rounds[max(rounds)].status.evaluation):
         text += f"; the last model was {missed}"
@@ -360,13 +381,16 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
         if missed and role is Role.TRAIN:
             return _quorum_problem(training, current), True
         stuck = [task for task in tasks if _is_stuck(role, task)]
+        for task in stuck:
+            if task.reason == INADMISSIBLE:  # all Jobs have the same queue, and none is ever late
+                return Problem(reason=task.reason, message=_describe_task(task)), True
         able = sum(task.is_open or task.state == "Reported" for task in tasks) - len(stuck)
         working = sum(task.is_open for task in tasks) - len(stuck)
         least = {Role.TRAIN: quorum_.minimum, Role.OPEN: secagg.required_holders(training.spec)}
         needed = least.get(role, 1)
         if stuck and (able < needed or not working):
-            worst = min(stuck, key=lambda task: task.reason in _WAITING_FOR_CAPACITY)
-            endless = quorum_.deadline is None and worst.reason not in _WAITING_FOR_CAPACITY
+            worst = min(stuck, key=lambda task: task.reason in LACKING_ROOM)
+            endless = quorum_.deadline is None and worst.reason not in LACKING_ROOM
             text = (
                 _ROLE_PREFIX.get(role, "")
                 + _describe_task(worst)
@@ -379,6 +403,8 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
     for _, task in current.tasks():
         if task.reason == deadline.UPLOAD_OVERDUE:
             return Problem(reason=task.reason, message=_describe_task(task)), False
+    if (waiting := queueing.find_waiting(rounds.values())) is not None:
+        return Problem(reason=QUEUED, message=_describe_task(waiting)), False
     return initial_model.describe_turn(training.spec, current.init) or _NO_PROBLEM, False
 
 

@@ -74,6 +74,9 @@ def training_crd() -> Schema:
         for field, cel, message in immutability.transition_rules()
     ]
     root = _root_schema(training.TrainingSpec.__doc__, spec_schema(), status.TrainingStatus)
+    # Helm and Flux take an object without an observedGeneration for ready, but this makes them wait
+    # until an operator has seen the training.
+    root["properties"]["status"]["default"] = {"observedGeneration": 0}
     root["x-kubernetes-validations"] = [*map(to_validation, cross_field.ROOT_RULES), *transitions]
     return _build_crd(training.KIND, training.PLURAL, "fedt", root, _TRAINING_COLUMNS)
 

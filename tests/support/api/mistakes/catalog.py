@@ -45,14 +45,6 @@ MISTAKES = (
         theirs='spec.strategy.name: Unsupported value: "scaffold"',
     ),
     Mistake(
-        "a queue for resident pods",
-        {"pods": "Resident", "scheduling": {"queueName": "team-a"}},
-        (
-            "spec.scheduling.queueName: does not work with resident pods; set spec.pods to "
-            "PerRound, or remove queueName",
-        ),
-    ),
-    Mistake(
         "a topology by queue without a queue",
         participants({}, {"trainer": {"topology": {"key": "rack", "by": "Queue"}}}),
         (
