@@ -29,6 +29,8 @@ TASKS = (
     contract.ContinueTask,
     contract.AggregateTask,
     contract.ScoreTask,
+    contract.OutputTask,
+    contract.TrainingFacts,
     contract.CodecSettings,
     contract.AdapterSettings,
     contract.BudgetSettings,

@@ -63,7 +63,7 @@ data:
      },
      "annotations": {},
      "uid": "fedtrain-operator",
-     "title": "fedtrain: the operator",
+     "title": "fedtrain: all trainings",
      "tags": [
       "fedtrain"
      ],
@@ -78,9 +78,9 @@ data:
       {
        "type": "row",
        "collapsed": false,
-       "id": 0,
+       "id": 1,
        "panels": [],
-       "title": "Queue",
+       "title": "At a glance",
        "gridPos": {
         "h": 1,
         "w": 24,
@@ -89,110 +89,35 @@ data:
        }
       },
       {
-       "type": "timeseries",
+       "type": "stat",
        "transparent": false,
        "transformations": [],
        "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
+        "graphMode": "none",
+        "colorMode": "background",
+        "justifyMode": "auto",
+        "reduceOptions": {
          "calcs": []
         },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
+        "textMode": "auto",
+        "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
          "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": [
-         {
-          "matcher": {
-           "id": "byName",
-           "options": "oldest, in seconds"
-          },
-          "properties": [
+         "thresholds": {
+          "mode": "absolute",
+          "steps": [
            {
-            "id": "custom.axisPlacement",
-            "value": "right"
+            "value": null,
+            "color": "green"
            },
            {
-            "id": "unit",
-            "value": "short"
+            "value": 1,
+            "color": "red"
            }
           ]
-         }
-        ]
-       },
-       "id": 1,
-       "targets": [
-        {
-         "expr": "sum(fedtrain_operator_queue_keys)",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "known"
-        },
-        {
-         "expr": "sum(fedtrain_operator_queue_depth)",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "due"
-        },
-        {
-         "expr": "max(fedtrain_operator_queue_oldest_seconds)",
-         "refId": "C",
-         "instant": false,
-         "range": true,
-         "legendFormat": "oldest, in seconds"
-        }
-       ],
-       "title": "Trainings",
-       "description": "Trainings that the operator knows, those that are due, and the longest wait.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 0,
-        "y": 1
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
          }
         },
         "overrides": []
@@ -200,61 +125,57 @@ data:
        "id": 2,
        "targets": [
         {
-         "expr": "histogram_quantile(0.5, sum by (le) (rate(fedtrain_operator_queue_duration_seconds_bucket[$__rate_interval])))",
+         "expr": "count(max by (namespace, training) (fedtrain_training_phase{phase=~\"Failed\"}) == 1) or vector(0)",
          "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "median"
-        },
-        {
-         "expr": "histogram_quantile(0.99, sum by (le) (rate(fedtrain_operator_queue_duration_seconds_bucket[$__rate_interval])))",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "99 %"
+         "instant": true,
+         "range": false,
+         "legendFormat": "failed"
         }
        ],
-       "title": "Wait",
-       "description": "Time from when a training is due until the operator reconciles it.",
+       "title": "Failed",
+       "description": "Trainings that have failed for good.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
        },
        "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
+        "h": 4,
+        "w": 6,
+        "x": 0,
         "y": 1
        },
        "repeatDirection": "h"
       },
       {
-       "type": "timeseries",
+       "type": "stat",
        "transparent": false,
        "transformations": [],
        "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
+        "graphMode": "none",
+        "colorMode": "background",
+        "justifyMode": "auto",
+        "reduceOptions": {
          "calcs": []
         },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
+        "textMode": "auto",
+        "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
          "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 40,
-          "stacking": {
-           "mode": "normal",
-           "group": "A"
-          }
+         "thresholds": {
+          "mode": "absolute",
+          "steps": [
+           {
+            "value": null,
+            "color": "green"
+           },
+           {
+            "value": 1,
+            "color": "orange"
+           }
+          ]
          }
         },
         "overrides": []
@@ -262,63 +183,57 @@ data:
        "id": 3,
        "targets": [
         {
-         "expr": "sum by (phase) (max by (namespace, training, phase) (fedtrain_training_phase))",
+         "expr": "count(max by (namespace, training) (fedtrain_training_phase{phase=~\"Blocked\"}) == 1) or vector(0)",
          "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{phase}}"
+         "instant": true,
+         "range": false,
+         "legendFormat": "blocked"
         }
        ],
-       "title": "Phases",
-       "description": "Number of trainings in each phase.",
+       "title": "Blocked",
+       "description": "Trainings that wait for somebody to act.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
        },
        "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
+        "h": 4,
+        "w": 6,
+        "x": 6,
         "y": 1
        },
        "repeatDirection": "h"
       },
       {
-       "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
-       "title": "Reconciliations",
-       "gridPos": {
-        "h": 1,
-        "w": 24,
-        "x": 0,
-        "y": 9
-       }
-      },
-      {
-       "type": "timeseries",
+       "type": "stat",
        "transparent": false,
        "transformations": [],
        "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
+        "graphMode": "none",
+        "colorMode": "background",
+        "justifyMode": "auto",
+        "reduceOptions": {
          "calcs": []
         },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
+        "textMode": "auto",
+        "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
-         "unit": "s",
+         "unit": "short",
          "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
+         "thresholds": {
+          "mode": "absolute",
+          "steps": [
+           {
+            "value": null,
+            "color": "green"
+           },
+           {
+            "value": 1,
+            "color": "blue"
+           }
+          ]
          }
         },
         "overrides": []
@@ -326,57 +241,61 @@ data:
        "id": 4,
        "targets": [
         {
-         "expr": "histogram_quantile(0.5, sum by (le) (rate(fedtrain_operator_look_duration_seconds_bucket[$__rate_interval])))",
+         "expr": "count(max by (namespace, training) (fedtrain_training_phase{phase=~\".*ing\"}) == 1) or vector(0)",
          "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "median"
-        },
-        {
-         "expr": "histogram_quantile(0.99, sum by (le) (rate(fedtrain_operator_look_duration_seconds_bucket[$__rate_interval])))",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "99 %"
+         "instant": true,
+         "range": false,
+         "legendFormat": "running"
         }
        ],
-       "title": "Time of a reconciliation",
-       "description": "In a reconciliation, the operator reads a training, decides and writes.",
+       "title": "Running",
+       "description": "Trainings that make progress, or wait in a queue.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
        },
        "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 0,
-        "y": 10
+        "h": 4,
+        "w": 6,
+        "x": 12,
+        "y": 1
        },
        "repeatDirection": "h"
       },
       {
-       "type": "timeseries",
+       "type": "stat",
        "transparent": false,
        "transformations": [],
        "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
+        "graphMode": "none",
+        "colorMode": "background",
+        "justifyMode": "auto",
+        "reduceOptions": {
          "calcs": []
         },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
+        "textMode": "auto",
+        "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
-         "unit": "ops",
+         "unit": "short",
          "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
+         "thresholds": {
+          "mode": "absolute",
+          "steps": [
+           {
+            "value": null,
+            "color": "green"
+           },
+           {
+            "value": 0,
+            "color": "red"
+           },
+           {
+            "value": 1,
+            "color": "green"
+           }
+          ]
          }
         },
         "overrides": []
@@ -384,644 +303,1178 @@ data:
        "id": 5,
        "targets": [
         {
-         "expr": "sum by (reason) (rate(fedtrain_operator_look_failures_total[$__rate_interval])) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
+         "expr": "sum(fedtrain_operator_leader) or vector(0)",
          "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{reason}}"
-        },
-        {
-         "expr": "sum(rate(fedtrain_operator_queue_retries_total[$__rate_interval]))",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "tried again"
+         "instant": true,
+         "range": false,
+         "legendFormat": "operators"
         }
        ],
-       "title": "Failed reconciliations",
-       "description": "Failed reconciliations by reason, and their retries. Conflicts are harmless.",
+       "title": "Operators",
+       "description": "Operators that hold their lease. There should be one for each installation.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
        },
        "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
-        "y": 10
+        "h": 4,
+        "w": 6,
+        "x": 18,
+        "y": 1
        },
        "repeatDirection": "h"
       },
       {
-       "type": "timeseries",
+       "type": "table",
        "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "ops",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
+       "transformations": [
+        {
+         "id": "filterFieldsByName",
+         "options": {
+          "exclude": {
+           "names": [
+            "Time"
+           ]
+          }
          }
         },
-        "overrides": []
+        {
+         "id": "merge",
+         "options": {}
+        },
+        {
+         "id": "organize",
+         "options": {
+          "excludeByName": {
+           "Value #A": true,
+           "Value #B": true
+          },
+          "renameByName": {
+           "Value #C": "round",
+           "Value #D": "of",
+           "Value #E": "score"
+          },
+          "indexByName": {
+           "namespace": 0,
+           "training": 1,
+           "phase": 2,
+           "reason": 3,
+           "Value #C": 4,
+           "Value #D": 5,
+           "metric": 6,
+           "Value #E": 7
+          }
+         }
+        }
+       ],
+       "options": null,
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0
+        },
+        "overrides": [
+         {
+          "matcher": {
+           "id": "byName",
+           "options": "phase"
+          },
+          "properties": [
+           {
+            "id": "custom.cellOptions",
+            "value": {
+             "type": "color-background"
+            }
+           },
+           {
+            "id": "mappings",
+            "value": [
+             {
+              "type": "value",
+              "options": {
+               "Pending": {
+                "color": "blue"
+               },
+               "Initialising": {
+                "color": "blue"
+               },
+               "Training": {
+                "color": "blue"
+               },
+               "Aggregating": {
+                "color": "blue"
+               },
+               "Evaluating": {
+                "color": "blue"
+               },
+               "Personalizing": {
+                "color": "blue"
+               },
+               "Exporting": {
+                "color": "blue"
+               },
+               "Suspended": {
+                "color": "yellow"
+               },
+               "Blocked": {
+                "color": "orange"
+               },
+               "Succeeded": {
+                "color": "green"
+               },
+               "Failed": {
+                "color": "red"
+               }
+              }
+             }
+            ]
+           }
+          ]
+         },
+         {
+          "matcher": {
+           "id": "byName",
+           "options": "training"
+          },
+          "properties": [
+           {
+            "id": "links",
+            "value": [
+             {
+              "title": "Open the training's dashboard",
+              "url": "/d/fedtrain-training?var-namespace=${__data.fields.namespace}&var-training=${__data.fields.training}&${datasource:queryparam}&${__url_time_range}"
+             }
+            ]
+           }
+          ]
+         }
+        ]
        },
        "id": 6,
        "targets": [
         {
-         "expr": "sum by (what) (rate(fedtrain_operator_writes_total[$__rate_interval]))",
+         "expr": "max by (namespace, training, phase) (fedtrain_training_phase) == 1",
          "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{what}}"
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": ""
+        },
+        {
+         "expr": "max by (namespace, training, reason) (fedtrain_training_reason)",
+         "refId": "B",
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": ""
+        },
+        {
+         "expr": "max by (namespace, training) (fedtrain_training_round)",
+         "refId": "C",
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": "round"
+        },
+        {
+         "expr": "max by (namespace, training) (fedtrain_training_rounds)",
+         "refId": "D",
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": "of"
+        },
+        {
+         "expr": "max by (namespace, training, metric) (fedtrain_global_metric) and on (namespace, training, metric) fedtrain_training_main_metric",
+         "refId": "E",
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": "score"
         }
        ],
-       "title": "Writes",
-       "description": "Objects that the operator wrote for trainings.",
+       "title": "All trainings",
+       "description": "A training's name leads to its dashboard.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
        },
        "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
-        "y": 10
+        "h": 12,
+        "w": 24,
+        "x": 0,
+        "y": 5
        },
        "repeatDirection": "h"
       },
       {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 7,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": [
+           {
+            "matcher": {
+             "id": "byName",
+             "options": "oldest, in seconds"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
+           }
+          ]
+         },
+         "id": 8,
+         "targets": [
+          {
+           "expr": "sum(fedtrain_operator_queue_keys)",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "known"
+          },
+          {
+           "expr": "sum(fedtrain_operator_queue_depth)",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "due"
+          },
+          {
+           "expr": "max(fedtrain_operator_queue_oldest_seconds)",
+           "refId": "C",
+           "instant": false,
+           "range": true,
+           "legendFormat": "oldest, in seconds"
+          }
+         ],
+         "title": "Trainings",
+         "description": "Trainings that the operator knows, those that are due, and the longest wait.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 18
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 9,
+         "targets": [
+          {
+           "expr": "histogram_quantile(0.5, sum by (le) (rate(fedtrain_operator_queue_duration_seconds_bucket[$__rate_interval])))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "median"
+          },
+          {
+           "expr": "histogram_quantile(0.99, sum by (le) (rate(fedtrain_operator_queue_duration_seconds_bucket[$__rate_interval])))",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "99 %"
+          }
+         ],
+         "title": "Wait",
+         "description": "Time from when a training is due until the operator reconciles it.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 18
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 40,
+            "stacking": {
+             "mode": "normal",
+             "group": "A"
+            }
+           }
+          },
+          "overrides": []
+         },
+         "id": 10,
+         "targets": [
+          {
+           "expr": "sum by (phase) (max by (namespace, training, phase) (fedtrain_training_phase))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{phase}}"
+          }
+         ],
+         "title": "Phases",
+         "description": "Number of trainings in each phase.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 18
+         },
+         "repeatDirection": "h"
+        }
+       ],
+       "title": "Queue",
+       "gridPos": {
+        "h": 1,
+        "w": 24,
+        "x": 0,
+        "y": 17
+       }
+      },
+      {
+       "type": "row",
+       "collapsed": true,
+       "id": 11,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 12,
+         "targets": [
+          {
+           "expr": "histogram_quantile(0.5, sum by (le) (rate(fedtrain_operator_look_duration_seconds_bucket[$__rate_interval])))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "median"
+          },
+          {
+           "expr": "histogram_quantile(0.99, sum by (le) (rate(fedtrain_operator_look_duration_seconds_bucket[$__rate_interval])))",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "99 %"
+          }
+         ],
+         "title": "Time of a reconciliation",
+         "description": "In a reconciliation, the operator reads a training, decides and writes.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 27
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "ops",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 13,
+         "targets": [
+          {
+           "expr": "sum by (reason) (rate(fedtrain_operator_look_failures_total[$__rate_interval])) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{reason}}"
+          },
+          {
+           "expr": "sum(rate(fedtrain_operator_queue_retries_total[$__rate_interval]))",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "tried again"
+          }
+         ],
+         "title": "Failed reconciliations",
+         "description": "Failed reconciliations by reason, and their retries. Conflicts are harmless.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 27
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "ops",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 14,
+         "targets": [
+          {
+           "expr": "sum by (what) (rate(fedtrain_operator_writes_total[$__rate_interval]))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{what}}"
+          }
+         ],
+         "title": "Writes",
+         "description": "Objects that the operator wrote for trainings.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 27
+         },
+         "repeatDirection": "h"
+        }
+       ],
+       "title": "Reconciliations",
+       "gridPos": {
+        "h": 1,
+        "w": 24,
+        "x": 0,
+        "y": 26
+       }
+      },
+      {
+       "type": "row",
+       "collapsed": true,
+       "id": 15,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "reqps",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 16,
+         "targets": [
+          {
+           "expr": "sum by (verb, resource, code) (rate(fedtrain_operator_api_requests_total[$__rate_interval]))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{verb}} {{resource}} {{code}}"
+          }
+         ],
+         "title": "Requests",
+         "description": "Requests that the operator sent to the API server. Code 0: there was no answer.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 12,
+          "x": 0,
+          "y": 36
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 17,
+         "targets": [
+          {
+           "expr": "histogram_quantile(0.99, sum by (le, verb) (rate(fedtrain_operator_api_request_duration_seconds_bucket[$__rate_interval])))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{verb}}"
+          }
+         ],
+         "title": "Answers",
+         "description": "Time in which 99 % of the requests were answered.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 12,
+          "x": 12,
+          "y": 36
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "API server",
        "gridPos": {
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 18
+        "y": 35
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "reqps",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 7,
-       "targets": [
-        {
-         "expr": "sum by (verb, resource, code) (rate(fedtrain_operator_api_requests_total[$__rate_interval]))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{verb}} {{resource}} {{code}}"
-        }
-       ],
-       "title": "Requests",
-       "description": "Requests that the operator sent to the API server. Code 0: there was no answer.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 12,
-        "x": 0,
-        "y": 19
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 8,
-       "targets": [
-        {
-         "expr": "histogram_quantile(0.99, sum by (le, verb) (rate(fedtrain_operator_api_request_duration_seconds_bucket[$__rate_interval])))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{verb}}"
-        }
-       ],
-       "title": "Answers",
-       "description": "Time in which 99 % of the requests were answered.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 12,
-        "x": 12,
-        "y": 19
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 18,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 19,
+         "targets": [
+          {
+           "expr": "sum(fedtrain_operator_leader)",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "leaders"
+          }
+         ],
+         "title": "Leader",
+         "description": "Number of processes with a lease, which drops for a moment during a rollout.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 0,
+          "y": 45
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 20,
+         "targets": [
+          {
+           "expr": "max(fedtrain_operator_event_loop_lag_seconds)",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "late"
+          }
+         ],
+         "title": "Event loop",
+         "description": "Delay of the event loop. After 5 s the process is restarted.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 6,
+          "y": 45
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 21,
+         "targets": [
+          {
+           "expr": "max(fedtrain_operator_watch_age_seconds)",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "age"
+          }
+         ],
+         "title": "Watches",
+         "description": "Age of the oldest watch. After 450 s the process is restarted.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 12,
+          "y": 45
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "bytes",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 22,
+         "targets": [
+          {
+           "expr": "process_resident_memory_bytes and on (job, instance) fedtrain_operator_leader",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{instance}}"
+          }
+         ],
+         "title": "Memory",
+         "description": "Memory of the operator's processes.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 18,
+          "y": 45
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Process",
        "gridPos": {
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 27
+        "y": 44
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 9,
-       "targets": [
-        {
-         "expr": "sum(fedtrain_operator_leader)",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "leaders"
-        }
-       ],
-       "title": "Leader",
-       "description": "Number of processes with the lease: 1, or 0 for a moment.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 0,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 10,
-       "targets": [
-        {
-         "expr": "max(fedtrain_operator_event_loop_lag_seconds)",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "late"
-        }
-       ],
-       "title": "Event loop",
-       "description": "Delay of the event loop. After 5 s the process is restarted.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 6,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 11,
-       "targets": [
-        {
-         "expr": "max(fedtrain_operator_watch_age_seconds)",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "age"
-        }
-       ],
-       "title": "Watches",
-       "description": "Age of the oldest watch. After 450 s the process is restarted.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 12,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "bytes",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 12,
-       "targets": [
-        {
-         "expr": "process_resident_memory_bytes and on (job, instance) fedtrain_operator_leader",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{instance}}"
-        }
-       ],
-       "title": "Memory",
-       "description": "Memory of the operator's processes.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 18,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 23,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 40,
+            "stacking": {
+             "mode": "normal",
+             "group": "A"
+            }
+           }
+          },
+          "overrides": []
+         },
+         "id": 24,
+         "targets": [
+          {
+           "expr": "sum by (state) (max by (namespace, state) (fedtrain_gateway_sites))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{state}}"
+          }
+         ],
+         "title": "Sites",
+         "description": "FederatedSites by state. A site that is Away may still train.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 0,
+          "y": 54
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "reqps",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 25,
+         "targets": [
+          {
+           "expr": "sum by (code) (rate(fedtrain_gateway_requests_total[$__rate_interval]))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{code}}"
+          }
+         ],
+         "title": "Requests of sites",
+         "description": "Answered requests of sites, by status code. Code 401: the site's key is unknown.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 6,
+          "y": 54
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "Bps",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 26,
+         "targets": [
+          {
+           "expr": "sum(rate(fedtrain_gateway_received_bytes_total[$__rate_interval]))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "from sites"
+          },
+          {
+           "expr": "sum(rate(fedtrain_gateway_sent_bytes_total[$__rate_interval]))",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "to sites"
+          }
+         ],
+         "title": "Transfers",
+         "description": "Bytes from sites, mostly updates, and bytes to sites, mostly global models.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 12,
+          "y": 54
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "bytes",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 27,
+         "targets": [
+          {
+           "expr": "process_resident_memory_bytes and on (job, instance) fedtrain_gateway_sites",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{instance}}"
+          }
+         ],
+         "title": "Memory",
+         "description": "Memory of the gateway's processes.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 18,
+          "y": 54
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Gateway",
        "gridPos": {
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 36
+        "y": 53
        }
-      },
+      }
+     ],
+     "links": [
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 40,
-          "stacking": {
-           "mode": "normal",
-           "group": "A"
-          }
-         }
-        },
-        "overrides": []
-       },
-       "id": 13,
-       "targets": [
-        {
-         "expr": "sum by (state) (max by (namespace, state) (fedtrain_gateway_sites))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{state}}"
-        }
+       "title": "fedtrain",
+       "type": "dashboards",
+       "icon": "",
+       "tooltip": "",
+       "url": "",
+       "tags": [
+        "fedtrain"
        ],
-       "title": "Sites",
-       "description": "FederatedSites by state. A site that is Away may still train.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 0,
-        "y": 37
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "reqps",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 14,
-       "targets": [
-        {
-         "expr": "sum by (code) (rate(fedtrain_gateway_requests_total[$__rate_interval]))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{code}}"
-        }
-       ],
-       "title": "Requests of sites",
-       "description": "Answered requests of sites, by status code. Code 401: the site's key is unknown.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 6,
-        "y": 37
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "Bps",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 15,
-       "targets": [
-        {
-         "expr": "sum(rate(fedtrain_gateway_received_bytes_total[$__rate_interval]))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "from sites"
-        },
-        {
-         "expr": "sum(rate(fedtrain_gateway_sent_bytes_total[$__rate_interval]))",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "to sites"
-        }
-       ],
-       "title": "Transfers",
-       "description": "Bytes from sites, mostly updates, and bytes to sites, mostly global models.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 12,
-        "y": 37
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "bytes",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 16,
-       "targets": [
-        {
-         "expr": "process_resident_memory_bytes and on (job, instance) fedtrain_gateway_sites",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{instance}}"
-        }
-       ],
-       "title": "Memory",
-       "description": "Memory of the gateway's processes.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 18,
-        "y": 37
-       },
-       "repeatDirection": "h"
+       "asDropdown": false,
+       "targetBlank": false,
+       "includeVars": false,
+       "keepTime": false
       }
      ]
     }
@@ -1158,7 +1611,7 @@ data:
       {
        "type": "row",
        "collapsed": false,
-       "id": 0,
+       "id": 1,
        "panels": [],
        "title": "At a glance",
        "gridPos": {
@@ -1174,28 +1627,72 @@ data:
        "transformations": [],
        "options": {
         "graphMode": "none",
-        "colorMode": "none",
+        "colorMode": "background",
         "justifyMode": "auto",
         "reduceOptions": {
-         "calcs": []
+         "calcs": [
+          "lastNotNull"
+         ],
+         "fields": "/^phase$/"
         },
-        "textMode": "name",
+        "textMode": "auto",
         "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "min": 0
+         "min": 0,
+         "mappings": [
+          {
+           "type": "value",
+           "options": {
+            "Pending": {
+             "color": "blue"
+            },
+            "Initialising": {
+             "color": "blue"
+            },
+            "Training": {
+             "color": "blue"
+            },
+            "Aggregating": {
+             "color": "blue"
+            },
+            "Evaluating": {
+             "color": "blue"
+            },
+            "Personalizing": {
+             "color": "blue"
+            },
+            "Exporting": {
+             "color": "blue"
+            },
+            "Suspended": {
+             "color": "yellow"
+            },
+            "Blocked": {
+             "color": "orange"
+            },
+            "Succeeded": {
+             "color": "green"
+            },
+            "Failed": {
+             "color": "red"
+            }
+           }
+          }
+         ]
         },
         "overrides": []
        },
-       "id": 1,
+       "id": 2,
        "targets": [
         {
          "expr": "max by (phase) (fedtrain_training_phase{namespace=\"$namespace\",training=\"$training\"}) == 1",
          "refId": "A",
          "instant": true,
          "range": false,
+         "format": "table",
          "legendFormat": "{{phase}}"
         }
        ],
@@ -1222,9 +1719,12 @@ data:
         "colorMode": "none",
         "justifyMode": "auto",
         "reduceOptions": {
-         "calcs": []
+         "calcs": [
+          "lastNotNull"
+         ],
+         "fields": "/^reason$/"
         },
-        "textMode": "name",
+        "textMode": "auto",
         "orientation": "auto"
        },
        "fieldConfig": {
@@ -1234,13 +1734,14 @@ data:
         },
         "overrides": []
        },
-       "id": 2,
+       "id": 3,
        "targets": [
         {
          "expr": "max by (reason) (fedtrain_training_reason{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
          "refId": "A",
          "instant": true,
          "range": false,
+         "format": "table",
          "legendFormat": "{{reason}}"
         }
        ],
@@ -1262,7 +1763,16 @@ data:
        "type": "gauge",
        "transparent": false,
        "transformations": [],
-       "options": null,
+       "options": {
+        "showThresholdLabels": false,
+        "reduceOptions": {
+         "calcs": [
+          "lastNotNull"
+         ]
+        },
+        "showThresholdMarkers": true,
+        "orientation": "auto"
+       },
        "fieldConfig": {
         "defaults": {
          "unit": "percentunit",
@@ -1271,7 +1781,7 @@ data:
         },
         "overrides": []
        },
-       "id": 3,
+       "id": 4,
        "targets": [
         {
          "expr": "max(fedtrain_global_model_round{namespace=\"$namespace\",training=\"$training\"}) / max(fedtrain_training_rounds{namespace=\"$namespace\",training=\"$training\"})",
@@ -1304,26 +1814,30 @@ data:
         "colorMode": "none",
         "justifyMode": "auto",
         "reduceOptions": {
-         "calcs": []
+         "calcs": [
+          "lastNotNull"
+         ],
+         "fields": "/^metric$/"
         },
-        "textMode": "name",
+        "textMode": "auto",
         "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
          "min": 0,
-         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants."
+         "noValue": "Nothing was evaluated, or a privacy budget keeps the scores at the participants."
         },
         "overrides": []
        },
-       "id": 4,
+       "id": 5,
        "targets": [
         {
          "expr": "max by (metric) (fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"})",
          "refId": "A",
          "instant": true,
          "range": false,
+         "format": "table",
          "legendFormat": "{{metric}}"
         }
        ],
@@ -1359,11 +1873,11 @@ data:
         "defaults": {
          "unit": "dtdurations",
          "min": 0,
-         "noValue": "Not known yet. With a privacy budget, it is after round 1."
+         "noValue": "No estimate"
         },
         "overrides": []
        },
-       "id": 5,
+       "id": 6,
        "targets": [
         {
          "expr": "clamp_min(max(fedtrain_round_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0)",
@@ -1374,7 +1888,7 @@ data:
         }
        ],
        "title": "Round ends in",
-       "description": "Follows the participants' progress if all report any, and earlier rounds otherwise.",
+       "description": "Follows the participants' progress if all report any, and earlier rounds otherwise. With a privacy budget, it is known after round 1.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1405,11 +1919,11 @@ data:
         "defaults": {
          "unit": "dtdurations",
          "min": 0,
-         "noValue": "Not known yet. With a privacy budget, it is after round 1."
+         "noValue": "No estimate"
         },
         "overrides": []
        },
-       "id": 6,
+       "id": 7,
        "targets": [
         {
          "expr": "clamp_min(max(fedtrain_training_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0)",
@@ -1486,14 +2000,14 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
+         "noValue": "Nothing was evaluated, or a privacy budget keeps the scores at the participants.",
          "custom": {
           "showPoints": "always"
          }
         },
         "overrides": []
        },
-       "id": 7,
+       "id": 8,
        "targets": [
         {
          "expr": "max by (metric, round) (fedtrain_global_metric_by_round{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
@@ -1537,7 +2051,7 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "noValue": "No task reports a loss now. A privacy budget or sealed updates keep it at the participants, and a site sends it only with its owner's consent.",
+         "noValue": "No task is training, or its loss is private: with a privacy budget, with sealed updates, or at a site whose owner has not shared it.",
          "custom": {
           "lineWidth": 1,
           "fillOpacity": 10
@@ -1545,7 +2059,7 @@ data:
         },
         "overrides": []
        },
-       "id": 8,
+       "id": 9,
        "targets": [
         {
          "expr": "topk(10, max by (participant) (fedtrain_task_loss{namespace=\"$namespace\",training=\"$training\"}))",
@@ -1586,16 +2100,17 @@ data:
        },
        "fieldConfig": {
         "defaults": {
+         "displayName": "${__series.name}",
          "unit": "short",
          "min": 0,
          "color": {
           "mode": "palette-classic"
          },
-         "noValue": "Needs spec.evaluation.baselines. With a privacy budget, scores stay at the participants."
+         "noValue": "There are no spec.evaluation.baselines, or a privacy budget keeps their scores at the participants."
         },
         "overrides": []
        },
-       "id": 9,
+       "id": 10,
        "targets": [
         {
          "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"initial\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
@@ -1650,16 +2165,17 @@ data:
        },
        "fieldConfig": {
         "defaults": {
+         "displayName": "${__series.name}",
          "unit": "s",
          "min": 0,
          "color": {
           "mode": "palette-classic"
          },
-         "noValue": "No task reports this now. With a privacy budget, none ever does."
+         "noValue": "No task is running, or a privacy budget hides its progress."
         },
         "overrides": []
        },
-       "id": 10,
+       "id": 11,
        "targets": [
         {
          "expr": "topk(10, clamp_min(max by (participant, role) (fedtrain_task_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0))",
@@ -1689,7 +2205,7 @@ data:
        "transformations": [],
        "options": {
         "graphMode": "none",
-        "colorMode": "none",
+        "colorMode": "background",
         "justifyMode": "auto",
         "reduceOptions": {
          "calcs": []
@@ -1701,18 +2217,30 @@ data:
         "defaults": {
          "unit": "short",
          "min": 0,
-         "noValue": "Nobody"
+         "thresholds": {
+          "mode": "absolute",
+          "steps": [
+           {
+            "value": null,
+            "color": "green"
+           },
+           {
+            "value": 1,
+            "color": "orange"
+           }
+          ]
+         }
         },
         "overrides": []
        },
-       "id": 11,
+       "id": 12,
        "targets": [
         {
-         "expr": "topk(10, max by (participant, reason) (fedtrain_participant_missing{namespace=\"$namespace\",training=\"$training\"}))",
+         "expr": "topk(10, max by (participant, reason) (fedtrain_participant_missing{namespace=\"$namespace\",training=\"$training\"})) or on() label_replace(vector(0), \"participant\", \"Nobody\", \"\", \"\")",
          "refId": "A",
          "instant": true,
          "range": false,
-         "legendFormat": "{{participant}}: {{reason}}"
+         "legendFormat": "{{participant}} {{reason}}"
         }
        ],
        "title": "Missing",
@@ -1746,6 +2274,7 @@ data:
        },
        "fieldConfig": {
         "defaults": {
+         "displayName": "${__series.name}",
          "unit": "short",
          "min": 0,
          "color": {
@@ -1755,7 +2284,7 @@ data:
         },
         "overrides": []
        },
-       "id": 12,
+       "id": 13,
        "targets": [
         {
          "expr": "max(fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
@@ -1802,9 +2331,364 @@ data:
       },
       {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 14,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "percentunit",
+           "min": 0,
+           "noValue": "No task is running, or a privacy budget hides its progress.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 15,
+         "targets": [
+          {
+           "expr": "bottomk(10, max by (participant, role) (fedtrain_task_step{namespace=\"$namespace\",training=\"$training\"}) / max by (participant, role) (fedtrain_task_steps{namespace=\"$namespace\",training=\"$training\"}))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} {{role}}"
+          }
+         ],
+         "title": "Share of the stage",
+         "description": "Finished steps or records out of all, for the 10 tasks furthest behind.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 0,
+          "y": 20
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "No task is running, or a privacy budget hides its progress.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 16,
+         "targets": [
+          {
+           "expr": "bottomk(10, max by (participant, role, unit) (fedtrain_task_speed{namespace=\"$namespace\",training=\"$training\"}))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} {{role}}, {{unit}}/s"
+          }
+         ],
+         "title": "Speed",
+         "description": "Tokens, records or steps per second, for the 10 slowest tasks.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 6,
+          "y": 20
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "noValue": "No task is running, or a privacy budget hides its progress.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 17,
+         "targets": [
+          {
+           "expr": "topk(10, time() - max by (participant, role) (fedtrain_task_advanced_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} {{role}}"
+          }
+         ],
+         "title": "Time since the last step",
+         "description": "The 10 longest. Progress arrives about every ten seconds.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 12,
+          "y": 20
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "bytes",
+           "min": 0,
+           "noValue": "No task is running, or a privacy budget hides its progress.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 18,
+         "targets": [
+          {
+           "expr": "topk(10, max by (participant, role) (fedtrain_task_gpu_memory_bytes{namespace=\"$namespace\",training=\"$training\"}))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} {{role}}"
+          }
+         ],
+         "title": "GPU memory",
+         "description": "The most that a task's first process has reserved, for the 10 largest.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 18,
+          "y": 20
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "No participant has a task.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 40,
+            "stacking": {
+             "mode": "normal",
+             "group": "A"
+            }
+           }
+          },
+          "overrides": []
+         },
+         "id": 19,
+         "targets": [
+          {
+           "expr": "sum by (role, stage) (max by (participant, role, stage) (fedtrain_task_stage{namespace=\"$namespace\",training=\"$training\"}))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{role}} {{stage}}"
+          }
+         ],
+         "title": "Stages",
+         "description": "Tasks in each stage. With a privacy budget, a task is only Starting or Running.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 4,
+          "w": 16,
+          "x": 0,
+          "y": 28
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "stat",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "graphMode": "none",
+          "colorMode": "none",
+          "justifyMode": "auto",
+          "reduceOptions": {
+           "calcs": []
+          },
+          "textMode": "auto",
+          "orientation": "auto"
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0
+          },
+          "overrides": []
+         },
+         "id": 20,
+         "targets": [
+          {
+           "expr": "max(fedtrain_round_quorum_misses{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": true,
+           "range": false,
+           "legendFormat": "quorum misses"
+          }
+         ],
+         "title": "Quorum misses",
+         "description": "How often the round in progress missed its quorum.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 4,
+          "w": 4,
+          "x": 16,
+          "y": 28
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "stat",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "graphMode": "none",
+          "colorMode": "none",
+          "justifyMode": "auto",
+          "reduceOptions": {
+           "calcs": []
+          },
+          "textMode": "auto",
+          "orientation": "auto"
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "dateTimeFromNow",
+           "min": 0
+          },
+          "overrides": []
+         },
+         "id": 21,
+         "targets": [
+          {
+           "expr": "max(fedtrain_training_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) * 1000",
+           "refId": "A",
+           "instant": true,
+           "range": false,
+           "legendFormat": "started"
+          }
+         ],
+         "title": "Started",
+         "description": "Time of the operator's first reconciliation of the training.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 4,
+          "w": 4,
+          "x": 20,
+          "y": 28
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Tasks",
        "gridPos": {
         "h": 1,
@@ -1814,364 +2698,185 @@ data:
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "percentunit",
-         "min": 0,
-         "noValue": "No task reports this now. With a privacy budget, none ever does.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 13,
-       "targets": [
-        {
-         "expr": "bottomk(10, max by (participant, role) (fedtrain_task_step{namespace=\"$namespace\",training=\"$training\"}) / max by (participant, role) (fedtrain_task_steps{namespace=\"$namespace\",training=\"$training\"}))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} {{role}}"
-        }
-       ],
-       "title": "Share of the stage",
-       "description": "Finished steps or records out of all, for the 10 tasks furthest behind.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 0,
-        "y": 20
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "noValue": "No task reports this now. With a privacy budget, none ever does.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 14,
-       "targets": [
-        {
-         "expr": "bottomk(10, max by (participant, role, unit) (fedtrain_task_speed{namespace=\"$namespace\",training=\"$training\"}))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} {{role}}, {{unit}}/s"
-        }
-       ],
-       "title": "Speed",
-       "description": "Tokens, records or steps per second, for the 10 slowest tasks.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 6,
-        "y": 20
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "noValue": "No task reports this now. With a privacy budget, none ever does.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 15,
-       "targets": [
-        {
-         "expr": "topk(10, time() - max by (participant, role) (fedtrain_task_advanced_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} {{role}}"
-        }
-       ],
-       "title": "Time since the last step",
-       "description": "The 10 longest. Progress arrives about every ten seconds.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 12,
-        "y": 20
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "bytes",
-         "min": 0,
-         "noValue": "No task reports this now. With a privacy budget, none ever does.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 16,
-       "targets": [
-        {
-         "expr": "topk(10, max by (participant, role) (fedtrain_task_gpu_memory_bytes{namespace=\"$namespace\",training=\"$training\"}))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} {{role}}"
-        }
-       ],
-       "title": "GPU memory",
-       "description": "The most that a task's first process has reserved, for the 10 largest.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 18,
-        "y": 20
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "noValue": "No participant has a task.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 40,
-          "stacking": {
-           "mode": "normal",
-           "group": "A"
-          }
-         }
-        },
-        "overrides": []
-       },
-       "id": 17,
-       "targets": [
-        {
-         "expr": "sum by (role, stage) (max by (participant, role, stage) (fedtrain_task_stage{namespace=\"$namespace\",training=\"$training\"}))",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{role}} {{stage}}"
-        }
-       ],
-       "title": "Stages",
-       "description": "Tasks in each stage. With a privacy budget, a task is only Starting or Running.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 4,
-        "w": 16,
-        "x": 0,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "stat",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "graphMode": "none",
-        "colorMode": "none",
-        "justifyMode": "auto",
-        "reduceOptions": {
-         "calcs": []
-        },
-        "textMode": "auto",
-        "orientation": "auto"
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0
-        },
-        "overrides": []
-       },
-       "id": 18,
-       "targets": [
-        {
-         "expr": "max(fedtrain_round_quorum_misses{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": true,
-         "range": false,
-         "legendFormat": "quorum misses"
-        }
-       ],
-       "title": "Quorum misses",
-       "description": "How often the round in progress missed its quorum.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 4,
-        "w": 4,
-        "x": 16,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "stat",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "graphMode": "none",
-        "colorMode": "none",
-        "justifyMode": "auto",
-        "reduceOptions": {
-         "calcs": []
-        },
-        "textMode": "auto",
-        "orientation": "auto"
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "dateTimeFromNow",
-         "min": 0
-        },
-        "overrides": []
-       },
-       "id": 19,
-       "targets": [
-        {
-         "expr": "max(fedtrain_training_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) * 1000",
-         "refId": "A",
-         "instant": true,
-         "range": false,
-         "legendFormat": "started"
-        }
-       ],
-       "title": "Started",
-       "description": "Time of the operator's first reconciliation of the training.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 4,
-        "w": 4,
-        "x": 20,
-        "y": 28
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 22,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 23,
+         "targets": [
+          {
+           "expr": "max(fedtrain_training_round{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "in progress"
+          },
+          {
+           "expr": "max(fedtrain_global_model_round{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "published"
+          },
+          {
+           "expr": "max(fedtrain_global_metric_round{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "C",
+           "instant": false,
+           "range": true,
+           "legendFormat": "evaluated"
+          },
+          {
+           "expr": "max(fedtrain_training_abandoned_rounds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "D",
+           "instant": false,
+           "range": true,
+           "legendFormat": "abandoned"
+          }
+         ],
+         "title": "Rounds",
+         "description": "Rounds in progress, published and evaluated, and the number of abandoned rounds.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 33
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "state-timeline",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "showValue": "auto",
+          "rowHeight": 0.9,
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "single",
+           "sort": "asc"
+          },
+          "mergeValues": true,
+          "alignValue": "left"
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0
+          },
+          "overrides": []
+         },
+         "id": 24,
+         "targets": [
+          {
+           "expr": "max by (phase) (fedtrain_training_phase{namespace=\"$namespace\",training=\"$training\"}) == 1",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{phase}}"
+          }
+         ],
+         "title": "Phases",
+         "description": "Phase of the training over time.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 33
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 25,
+         "targets": [
+          {
+           "expr": "time() - max(fedtrain_round_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "age"
+          }
+         ],
+         "title": "Age of the round",
+         "description": "Time since the round in progress began; empty between two rounds.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 33
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Rounds",
        "gridPos": {
         "h": 1,
@@ -2181,184 +2886,187 @@ data:
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 20,
-       "targets": [
-        {
-         "expr": "max(fedtrain_training_round{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "in progress"
-        },
-        {
-         "expr": "max(fedtrain_global_model_round{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "published"
-        },
-        {
-         "expr": "max(fedtrain_global_metric_round{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "C",
-         "instant": false,
-         "range": true,
-         "legendFormat": "evaluated"
-        },
-        {
-         "expr": "max(fedtrain_training_abandoned_rounds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "D",
-         "instant": false,
-         "range": true,
-         "legendFormat": "abandoned"
-        }
-       ],
-       "title": "Rounds",
-       "description": "Rounds in progress, published and evaluated, and the number of abandoned rounds.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 0,
-        "y": 33
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "state-timeline",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "showValue": "auto",
-        "rowHeight": 0.9,
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "single",
-         "sort": "asc"
-        },
-        "mergeValues": true,
-        "alignValue": "left"
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0
-        },
-        "overrides": []
-       },
-       "id": 21,
-       "targets": [
-        {
-         "expr": "max by (phase) (fedtrain_training_phase{namespace=\"$namespace\",training=\"$training\"}) == 1",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{phase}}"
-        }
-       ],
-       "title": "Phases",
-       "description": "Phase of the training over time.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
-        "y": 33
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 22,
-       "targets": [
-        {
-         "expr": "time() - max(fedtrain_round_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "age"
-        }
-       ],
-       "title": "Age of the round",
-       "description": "Time since the round in progress began; empty between two rounds.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
-        "y": 33
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 26,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "noValue": "Nothing was evaluated, or a privacy budget keeps the scores at the participants.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": [
+           {
+            "matcher": {
+             "id": "byName",
+             "options": "round"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
+           }
+          ]
+         },
+         "id": 27,
+         "targets": [
+          {
+           "expr": "label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) and on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"over all records\", \"\", \"\") or label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) unless on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"mean over participants\", \"\", \"\")",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{metric}}, {{total}}"
+          },
+          {
+           "expr": "max(fedtrain_global_metric_round{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "round"
+          }
+         ],
+         "title": "Global model",
+         "description": "Metrics of the last evaluated global model, and its round on the right axis. Each is a mean over participants, unless it comes from counts and is over all records.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 42
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "noValue": "Nothing was evaluated, or a privacy budget keeps the scores at the participants.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 28,
+         "targets": [
+          {
+           "expr": "max by (participant, role, metric) (fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} {{role}} {{metric}}"
+          }
+         ],
+         "title": "Participants' metrics",
+         "description": "Metrics that each participant last reported from training or evaluation.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 42
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "bargauge",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "displayMode": "basic",
+          "valueMode": "color",
+          "showUnfilled": true,
+          "minVizWidth": 0,
+          "reduceOptions": {
+           "calcs": []
+          },
+          "minVizHeight": 10,
+          "orientation": "horizontal"
+         },
+         "fieldConfig": {
+          "defaults": {
+           "displayName": "${__series.name}",
+           "unit": "short",
+           "color": {
+            "mode": "palette-classic"
+           },
+           "noValue": "Needs the baseline Alone, which follows the last round. With a privacy budget, scores stay at the participants."
+          },
+          "overrides": []
+         },
+         "id": 29,
+         "targets": [
+          {
+           "expr": "topk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"})) or bottomk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}))",
+           "refId": "A",
+           "instant": true,
+           "range": false,
+           "legendFormat": "{{participant}} {{metric}}"
+          }
+         ],
+         "title": "Together minus alone",
+         "description": "The main metric of the global model minus that of the participant's own, on its own data, for the 10 largest differences in each direction.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 42
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Metrics",
        "gridPos": {
         "h": 1,
@@ -2368,185 +3076,469 @@ data:
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": [
-         {
-          "matcher": {
-           "id": "byName",
-           "options": "round"
-          },
-          "properties": [
-           {
-            "id": "custom.axisPlacement",
-            "value": "right"
-           },
-           {
-            "id": "unit",
-            "value": "short"
-           }
-          ]
-         }
-        ]
-       },
-       "id": 23,
-       "targets": [
-        {
-         "expr": "label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) and on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"over all records\", \"\", \"\") or label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) unless on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"mean over participants\", \"\", \"\")",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{metric}}, {{total}}"
-        },
-        {
-         "expr": "max(fedtrain_global_metric_round{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "round"
-        }
-       ],
-       "title": "Global model",
-       "description": "Metrics of the last evaluated global model, and its round on the right axis. Each is a mean over participants, unless it comes from counts and is over all records.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 0,
-        "y": 42
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "noValue": "No evaluation yet. With a privacy budget, scores stay at the participants.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 24,
-       "targets": [
-        {
-         "expr": "max by (participant, role, metric) (fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} {{role}} {{metric}}"
-        }
-       ],
-       "title": "Participants' metrics",
-       "description": "Metrics that each participant last reported from training or evaluation.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
-        "y": 42
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "bargauge",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "displayMode": "basic",
-        "valueMode": "color",
-        "showUnfilled": true,
-        "minVizWidth": 0,
-        "reduceOptions": {
-         "calcs": []
-        },
-        "minVizHeight": 10,
-        "orientation": "horizontal"
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "color": {
-          "mode": "palette-classic"
-         },
-         "noValue": "Needs the baseline Alone, which follows the last round. With a privacy budget, scores stay at the participants."
-        },
-        "overrides": []
-       },
-       "id": 25,
-       "targets": [
-        {
-         "expr": "topk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"})) or bottomk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}))",
-         "refId": "A",
-         "instant": true,
-         "range": false,
-         "legendFormat": "{{participant}} {{metric}}"
-        }
-       ],
-       "title": "Together minus alone",
-       "description": "The main metric of the global model minus that of the participant's own, on its own data, for the 10 largest differences in each direction.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
-        "y": 42
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 30,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 40,
+            "stacking": {
+             "mode": "normal",
+             "group": "A"
+            }
+           }
+          },
+          "overrides": []
+         },
+         "id": 31,
+         "targets": [
+          {
+           "expr": "max by (state) (fedtrain_round_participants{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{state}}"
+          },
+          {
+           "expr": "max(fedtrain_round_quarantined{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "Quarantined"
+          }
+         ],
+         "title": "Participants of the round",
+         "description": "Participants of the round in progress, by state.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 51
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 32,
+         "targets": [
+          {
+           "expr": "max by (reason) (fedtrain_round_lost_participants{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{reason}}"
+          },
+          {
+           "expr": "max(fedtrain_round_invited_participants{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "invited"
+          },
+          {
+           "expr": "max(fedtrain_round_retries{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "C",
+           "instant": false,
+           "range": true,
+           "legendFormat": "retries"
+          }
+         ],
+         "title": "Lost",
+         "description": "Participants that the round in progress lost, by reason; invited participants; and repeated attempts.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 51
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 33,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_rounds_lost{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} lost"
+          },
+          {
+           "expr": "max by (participant) (fedtrain_participant_quarantined_until_round{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}} out until"
+          }
+         ],
+         "title": "Lost and left out",
+         "description": "Rounds that a participant lost in a row, and the last round of its quarantine.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 51
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "percentunit",
+           "min": 0,
+           "noValue": "There is no update, or it has shared noise, where nobody counts samples.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 34,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_weight{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          }
+         ],
+         "title": "Share of the mean",
+         "description": "Weight of each update in the last mean; the sum is 1.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 0,
+          "y": 59
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "There is no update, or it has shared noise, where nobody counts samples.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 35,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_samples{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          }
+         ],
+         "title": "Samples",
+         "description": "Samples in the last training of each participant.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 6,
+          "y": 59
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "noValue": "No update yet, or a privacy budget keeps the time at the participants.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 36,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          }
+         ],
+         "title": "Training time",
+         "description": "Duration of the last training of each participant.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 12,
+          "y": 59
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 37,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_attempt_failures{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          }
+         ],
+         "title": "Failed attempts",
+         "description": "Failed attempts that spec.retries limits.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 18,
+          "y": 59
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "This training has no privacy budget.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 38,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          },
+          {
+           "expr": "max(fedtrain_training_epsilon_budget{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "budget"
+          },
+          {
+           "expr": "max(fedtrain_training_epsilon_bound{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "C",
+           "instant": false,
+           "range": true,
+           "legendFormat": "the budget does not hold; bound"
+          }
+         ],
+         "title": "Privacy budget",
+         "description": "Epsilon that each person of a participant has spent in this training.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 6,
+          "w": 24,
+          "x": 0,
+          "y": 67
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Participants",
        "gridPos": {
         "h": 1,
@@ -2556,468 +3548,276 @@ data:
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 40,
-          "stacking": {
-           "mode": "normal",
-           "group": "A"
-          }
-         }
-        },
-        "overrides": []
-       },
-       "id": 26,
-       "targets": [
-        {
-         "expr": "max by (state) (fedtrain_round_participants{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{state}}"
-        },
-        {
-         "expr": "max(fedtrain_round_quarantined{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "Quarantined"
-        }
-       ],
-       "title": "Participants of the round",
-       "description": "Participants of the round in progress, by state.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 0,
-        "y": 51
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 27,
-       "targets": [
-        {
-         "expr": "max by (reason) (fedtrain_round_lost_participants{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{reason}}"
-        },
-        {
-         "expr": "max(fedtrain_round_invited_participants{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "invited"
-        },
-        {
-         "expr": "max(fedtrain_round_retries{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "C",
-         "instant": false,
-         "range": true,
-         "legendFormat": "retries"
-        }
-       ],
-       "title": "Lost",
-       "description": "Participants that the round in progress lost, by reason; invited participants; and repeated attempts.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
-        "y": 51
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 28,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_rounds_lost{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} lost"
-        },
-        {
-         "expr": "max by (participant) (fedtrain_participant_quarantined_until_round{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}} out until"
-        }
-       ],
-       "title": "Lost and left out",
-       "description": "Rounds that a participant lost in a row, and the last round of its quarantine.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
-        "y": 51
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "percentunit",
-         "min": 0,
-         "noValue": "No update yet. With shared noise, nobody counts samples.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 29,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_weight{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        }
-       ],
-       "title": "Share of the mean",
-       "description": "Weight of each update in the mean; the sum is 1.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 0,
-        "y": 59
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "noValue": "No update yet. With shared noise, nobody counts samples.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 30,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_samples{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        }
-       ],
-       "title": "Samples",
-       "description": "Samples in the last training of each participant.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 6,
-        "y": 59
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "noValue": "No update yet, or a privacy budget keeps the time at the participants.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 31,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_seconds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        }
-       ],
-       "title": "Training time",
-       "description": "Duration of the last training of each participant.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 12,
-        "y": 59
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 32,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_attempt_failures{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        }
-       ],
-       "title": "Failed attempts",
-       "description": "Failed attempts that spec.retries limits.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 18,
-        "y": 59
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "noValue": "This training has no privacy budget.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 33,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        },
-        {
-         "expr": "max(fedtrain_training_epsilon_budget{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "budget"
-        },
-        {
-         "expr": "max(fedtrain_training_epsilon_bound{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "C",
-         "instant": false,
-         "range": true,
-         "legendFormat": "the budget does not hold; bound"
-        }
-       ],
-       "title": "Privacy budget",
-       "description": "Epsilon that each person of a participant has spent in this training.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 6,
-        "w": 24,
-        "x": 0,
-        "y": 67
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
+       "collapsed": true,
+       "id": 39,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "There is no update, or sealing or shared noise hides single updates.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 40,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_update_norm{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          }
+         ],
+         "title": "Norm",
+         "description": "Norm of each participant's last accepted update.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 0,
+          "y": 74
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "noValue": "There is no update, or sealing or shared noise hides single updates.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 41,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          }
+         ],
+         "title": "Cosine",
+         "description": "Cosine between each participant's last accepted update and the combined update. An update far below the others has another direction.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 6,
+          "y": 74
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "noValue": "There is no update, or sealing or shared noise hides single updates.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": [
+           {
+            "matcher": {
+             "id": "byName",
+             "options": "cosine, least"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
+           },
+           {
+            "matcher": {
+             "id": "byName",
+             "options": "cosine, median"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
+           },
+           {
+            "matcher": {
+             "id": "byName",
+             "options": "cosine, most"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
+           }
+          ]
+         },
+         "id": 42,
+         "targets": [
+          {
+           "expr": "max by (of) (fedtrain_aggregation_update_norm{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "norm, {{of}}"
+          },
+          {
+           "expr": "max by (of) (fedtrain_aggregation_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "cosine, {{of}}"
+          }
+         ],
+         "title": "Norms and cosines",
+         "description": "Minimum, median and maximum over all updates; cosines on the right axis.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 12,
+          "y": 74
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 40,
+            "stacking": {
+             "mode": "normal",
+             "group": "A"
+            }
+           }
+          },
+          "overrides": []
+         },
+         "id": 43,
+         "targets": [
+          {
+           "expr": "max by (verdict) (fedtrain_aggregation_updates{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{verdict}}"
+          }
+         ],
+         "title": "Accepted and rejected",
+         "description": "Accepted and rejected updates of the last aggregation.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 18,
+          "y": 74
+         },
+         "repeatDirection": "h"
+        }
+       ],
        "title": "Updates",
        "gridPos": {
         "h": 1,
@@ -3027,276 +3827,220 @@ data:
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "noValue": "No update yet. Sealed updates and shared noise hide single updates.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 34,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_update_norm{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        }
-       ],
-       "title": "Norm",
-       "description": "Norm of each participant's last accepted update.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 0,
-        "y": 74
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "noValue": "No update yet. Sealed updates and shared noise hide single updates.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 35,
-       "targets": [
-        {
-         "expr": "max by (participant) (fedtrain_participant_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{participant}}"
-        }
-       ],
-       "title": "Cosine",
-       "description": "Cosine between each participant's last accepted update and the combined update. An update far below the others has another direction.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 6,
-        "y": 74
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "noValue": "No update yet. Sealed updates and shared noise hide single updates.",
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": [
-         {
-          "matcher": {
-           "id": "byName",
-           "options": "cosine, least"
-          },
-          "properties": [
-           {
-            "id": "custom.axisPlacement",
-            "value": "right"
-           },
-           {
-            "id": "unit",
-            "value": "short"
-           }
-          ]
-         },
-         {
-          "matcher": {
-           "id": "byName",
-           "options": "cosine, median"
-          },
-          "properties": [
-           {
-            "id": "custom.axisPlacement",
-            "value": "right"
-           },
-           {
-            "id": "unit",
-            "value": "short"
-           }
-          ]
-         },
-         {
-          "matcher": {
-           "id": "byName",
-           "options": "cosine, most"
-          },
-          "properties": [
-           {
-            "id": "custom.axisPlacement",
-            "value": "right"
-           },
-           {
-            "id": "unit",
-            "value": "short"
-           }
-          ]
-         }
-        ]
-       },
-       "id": 36,
-       "targets": [
-        {
-         "expr": "max by (of) (fedtrain_aggregation_update_norm{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "norm, {{of}}"
-        },
-        {
-         "expr": "max by (of) (fedtrain_aggregation_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "cosine, {{of}}"
-        }
-       ],
-       "title": "Norms and cosines",
-       "description": "Minimum, median and maximum over all updates; cosines on the right axis.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 12,
-        "y": 74
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 40,
-          "stacking": {
-           "mode": "normal",
-           "group": "A"
-          }
-         }
-        },
-        "overrides": []
-       },
-       "id": 37,
-       "targets": [
-        {
-         "expr": "max by (verdict) (fedtrain_aggregation_updates{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{verdict}}"
-        }
-       ],
-       "title": "Accepted and rejected",
-       "description": "Accepted and rejected updates of the last aggregation.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 6,
-        "x": 18,
-        "y": 74
-       },
-       "repeatDirection": "h"
-      },
-      {
        "type": "row",
-       "collapsed": false,
-       "id": 0,
-       "panels": [],
-       "title": "Time and resources",
+       "collapsed": true,
+       "id": 44,
+       "panels": [
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "percent",
+           "min": 0,
+           "noValue": "No pod of this training has a GPU, or Prometheus does not scrape NVIDIA's DCGM exporter.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 45,
+         "targets": [
+          {
+           "expr": "max by (pod, gpu) (DCGM_FI_DEV_GPU_UTIL{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"} or label_replace(DCGM_FI_DEV_GPU_UTIL{exported_namespace=\"$namespace\",exported_pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"}, \"pod\", \"$1\", \"exported_pod\", \"(.*)\"))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{pod}} GPU {{gpu}}"
+          }
+         ],
+         "title": "GPU utilization",
+         "description": "Share of the time in which a kernel ran.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 0,
+          "y": 83
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "mbytes",
+           "min": 0,
+           "noValue": "No pod of this training has a GPU, or Prometheus does not scrape NVIDIA's DCGM exporter.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 46,
+         "targets": [
+          {
+           "expr": "max by (pod, gpu) (DCGM_FI_DEV_FB_USED{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"} or label_replace(DCGM_FI_DEV_FB_USED{exported_namespace=\"$namespace\",exported_pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"}, \"pod\", \"$1\", \"exported_pod\", \"(.*)\"))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{pod}} GPU {{gpu}}"
+          }
+         ],
+         "title": "GPU memory in use",
+         "description": "Memory in use on each GPU.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 6,
+          "y": 83
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "No pod of this training is running, or Prometheus does not scrape the kubelets.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 47,
+         "targets": [
+          {
+           "expr": "sum by (pod) (rate(container_cpu_usage_seconds_total{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\",container!=\"\",container!=\"POD\"}[$__rate_interval]))",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{pod}}"
+          }
+         ],
+         "title": "CPU",
+         "description": "Cores that each pod uses.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 12,
+          "y": 83
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "bytes",
+           "min": 0,
+           "noValue": "No pod of this training is running, or Prometheus does not scrape the kubelets.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 48,
+         "targets": [
+          {
+           "expr": "sum by (pod) (container_memory_working_set_bytes{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\",container!=\"\",container!=\"POD\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{pod}}"
+          }
+         ],
+         "title": "Pod memory",
+         "description": "Working set of each pod, which counts towards its limit.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 6,
+          "x": 18,
+          "y": 83
+         },
+         "repeatDirection": "h"
+        }
+       ],
+       "title": "GPUs and pods",
        "gridPos": {
         "h": 1,
         "w": 24,
@@ -3305,355 +4049,385 @@ data:
        }
       },
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 38,
-       "targets": [
+       "type": "row",
+       "collapsed": true,
+       "id": 49,
+       "panels": [
         {
-         "expr": "max by (phase) (fedtrain_round_duration_seconds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{phase}}"
-        },
-        {
-         "expr": "max(fedtrain_round_overhead_seconds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "not training"
-        }
-       ],
-       "title": "Phases of the last round",
-       "description": "Time that the last round spent in each phase. Evaluating overlaps the next round.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 0,
-        "y": 83
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "s",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 39,
-       "targets": [
-        {
-         "expr": "max by (use) (fedtrain_round_accelerator_seconds{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"use\", \"none\", \"\", \"\")",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "{{use}}"
-        }
-       ],
-       "title": "GPU-seconds",
-       "description": "GPU-seconds of the last round: held by pods, and used by training.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
-        "y": 83
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "bytes",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 40,
-       "targets": [
-        {
-         "expr": "max(fedtrain_exchange_free_bytes{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "free"
-        },
-        {
-         "expr": "max(fedtrain_exchange_size_bytes{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "size"
-        }
-       ],
-       "title": "Exchange",
-       "description": "Free space on the volume after the last aggregation.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
-        "y": 83
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "short",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": [
-         {
-          "matcher": {
-           "id": "byName",
-           "options": "peak memory, bytes"
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
           },
-          "properties": [
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 50,
+         "targets": [
+          {
+           "expr": "max by (phase) (fedtrain_round_duration_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{phase}}"
+          },
+          {
+           "expr": "max(fedtrain_round_overhead_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "not training"
+          }
+         ],
+         "title": "Phases of the last round",
+         "description": "Time that the last round spent in each phase. Evaluating overlaps the next round.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 92
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 51,
+         "targets": [
+          {
+           "expr": "max by (use) (fedtrain_round_accelerator_seconds{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"use\", \"none\", \"\", \"\")",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{use}}"
+          }
+         ],
+         "title": "GPU-seconds",
+         "description": "GPU-seconds of the last round: held by pods, and used by training.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 92
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "bytes",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 52,
+         "targets": [
+          {
+           "expr": "max(fedtrain_exchange_free_bytes{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "free"
+          },
+          {
+           "expr": "max(fedtrain_exchange_size_bytes{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "size"
+          }
+         ],
+         "title": "Exchange",
+         "description": "Free space on the volume after the last aggregation.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 92
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": [
            {
-            "id": "custom.axisPlacement",
-            "value": "right"
-           },
-           {
-            "id": "unit",
-            "value": "short"
+            "matcher": {
+             "id": "byName",
+             "options": "peak memory, bytes"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
            }
           ]
-         }
-        ]
-       },
-       "id": 41,
-       "targets": [
-        {
-         "expr": "max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "seconds"
+         },
+         "id": 53,
+         "targets": [
+          {
+           "expr": "max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "seconds"
+          },
+          {
+           "expr": "max(fedtrain_aggregation_peak_memory_bytes{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "peak memory, bytes"
+          }
+         ],
+         "title": "Aggregation's time and memory",
+         "description": "Duration and peak memory of the last aggregation.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 100
+         },
+         "repeatDirection": "h"
         },
         {
-         "expr": "max(fedtrain_aggregation_peak_memory_bytes{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "peak memory, bytes"
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "bytes",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 54,
+         "targets": [
+          {
+           "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "all"
+          },
+          {
+           "expr": "max(fedtrain_aggregation_update_bytes{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "each"
+          }
+         ],
+         "title": "Bytes read",
+         "description": "Bytes that the last aggregation read: all updates, and the average of one.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 100
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "Bps",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 55,
+         "targets": [
+          {
+           "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"}) / max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "speed"
+          }
+         ],
+         "title": "Aggregation's speed",
+         "description": "Bytes of updates, divided by the time from the start to the published model.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 100
+         },
+         "repeatDirection": "h"
         }
        ],
-       "title": "Aggregation's time and memory",
-       "description": "Duration and peak memory of the last aggregation.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
+       "title": "Time and resources",
        "gridPos": {
-        "h": 8,
-        "w": 8,
+        "h": 1,
+        "w": 24,
         "x": 0,
         "y": 91
-       },
-       "repeatDirection": "h"
-      },
+       }
+      }
+     ],
+     "links": [
       {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "bytes",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 42,
-       "targets": [
-        {
-         "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "all"
-        },
-        {
-         "expr": "max(fedtrain_aggregation_update_bytes{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "B",
-         "instant": false,
-         "range": true,
-         "legendFormat": "each"
-        }
+       "title": "fedtrain",
+       "type": "dashboards",
+       "icon": "",
+       "tooltip": "",
+       "url": "",
+       "tags": [
+        "fedtrain"
        ],
-       "title": "Bytes read",
-       "description": "Bytes that the last aggregation read: all updates, and the average of one.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 8,
-        "y": 91
-       },
-       "repeatDirection": "h"
-      },
-      {
-       "type": "timeseries",
-       "transparent": false,
-       "transformations": [],
-       "options": {
-        "legend": {
-         "displayMode": "list",
-         "placement": "bottom",
-         "showLegend": true,
-         "calcs": []
-        },
-        "tooltip": {
-         "mode": "multi",
-         "sort": "asc"
-        }
-       },
-       "fieldConfig": {
-        "defaults": {
-         "unit": "Bps",
-         "min": 0,
-         "custom": {
-          "lineWidth": 1,
-          "fillOpacity": 10
-         }
-        },
-        "overrides": []
-       },
-       "id": 43,
-       "targets": [
-        {
-         "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"}) / max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
-         "refId": "A",
-         "instant": false,
-         "range": true,
-         "legendFormat": "speed"
-        }
-       ],
-       "title": "Aggregation's speed",
-       "description": "Bytes of updates, divided by the time from the start to the published model.",
-       "datasource": {
-        "type": "prometheus",
-        "uid": "${datasource}"
-       },
-       "gridPos": {
-        "h": 8,
-        "w": 8,
-        "x": 16,
-        "y": 91
-       },
-       "repeatDirection": "h"
+       "asDropdown": false,
+       "targetBlank": false,
+       "includeVars": false,
+       "keepTime": false
       }
      ]
     }
@@ -3673,7 +4447,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 data:
   controllerImage: "registry.example.com/fedtrain/controller:0.5.0"
-  trainingPods: "{\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+  trainingPods: "{\"aggregationResources\":{\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -3681,6 +4455,7 @@ metadata:
   name: federatedtrainings.fedtrain.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
   group: fedtrain.dev
   names:
@@ -6227,8 +7002,8 @@ spec:
                     type: string
                   resources:
                     description: Resources of the pods that run fedtrain's own code, to aggregate
-                      updates, prepare the exchange volume or import a model. By default they request
-                      100m CPU and 256Mi memory, with no limits.
+                      updates, prepare the exchange volume or import a model. Defaults to the chart's
+                      trainingPods.aggregationResources.
                     properties:
                       requests:
                         maxProperties: 16
@@ -6409,7 +7184,7 @@ spec:
                 default: PerRound
                 description: 'PerRound: each round gets new pods, so waiting participants hold no
                   resources. Resident: pods stay between rounds, and keep what they have imported
-                  and loaded.'
+                  and loaded, unless Kueue manages them.'
                 enum:
                 - PerRound
                 - Resident
@@ -7270,6 +8045,72 @@ spec:
                       as in spec.stop.
                 type: object
                 default: {}
+              output:
+                description: After the last round, a Job writes the global model and its card into
+                  a claim, as `fedtrain export` would. The training succeeds only then. You can edit
+                  or remove this until it has.
+                properties:
+                  claimName:
+                    description: PersistentVolumeClaim in the training's namespace. It cannot be the
+                      exchange volume, or have a participant's data or scratch.
+                    example: hospital-a-data
+                    maxLength: 253
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    title: name of a Kubernetes object
+                    type: string
+                  path:
+                    example: models/base.safetensors
+                    maxLength: 1024
+                    minLength: 1
+                    pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
+                    title: relative path without . and ..
+                    type: string
+                    description: Folder on the claim, which must be missing or empty. Defaults to
+                      the training's name.
+                  merge:
+                    default: false
+                    description: Merge an adapter into its base model, so that the output is a whole
+                      model. This runs in the trainer's image, which needs Transformers, PEFT and
+                      fedtrain 0.5.0 or later.
+                    type: boolean
+                  dtype:
+                    default: fp32
+                    description: Type of the tensors in the output.
+                    enum:
+                    - fp32
+                    - bf16
+                    type: string
+                  resources:
+                    description: Resources of the Job's pod. Defaults to aggregation.resources.
+                    properties:
+                      requests:
+                        maxProperties: 16
+                        type: object
+                        description: Minimum amount of each resource that a pod needs.
+                        additionalProperties:
+                          anyOf:
+                          - type: integer
+                          - type: string
+                          maxLength: 32
+                          pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                          x-kubernetes-int-or-string: true
+                      limits:
+                        maxProperties: 16
+                        type: object
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
+                        additionalProperties:
+                          anyOf:
+                          - type: integer
+                          - type: string
+                          maxLength: 32
+                          pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                          x-kubernetes-int-or-string: true
+                    type: object
+                required:
+                - claimName
+                type: object
               history:
                 default: 1000
                 description: Number of FederatedRounds to keep; older ones are deleted.
@@ -7336,7 +8177,9 @@ spec:
                     title: name of a queue
                     type: string
                     description: Kueue LocalQueue in the training's namespace. Each Job is created
-                      suspended, and starts when Kueue admits it. Without a queue, Jobs start immediately.
+                      suspended, and starts when Kueue admits it. Defaults to the label kueue.x-k8s.io/queue-name
+                      that the training had at its start. With a queue, a resident training runs as
+                      PerRound.
                   priorityClassName:
                     example: hospital-a-data
                     maxLength: 253
@@ -8165,9 +9008,6 @@ spec:
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.warmup
-            - rule: '!(has(self.scheduling) && has(self.scheduling.queueName)) || self.pods == ''PerRound'''
-              message: does not work with resident pods; set spec.pods to PerRound, or remove queueName
-              fieldPath: .scheduling.queueName
             - rule: (has(self.scheduling) && has(self.scheduling.queueName)) || ((!has(self.trainer.topology)
                 || self.trainer.topology.by == 'Scheduler') && self.participants.all(p, !has(p.trainer)
                 || (!has(p.trainer.topology) || p.trainer.topology.by == 'Scheduler')) && (!has(self.evaluation)
@@ -8223,6 +9063,7 @@ spec:
                 - Aggregating
                 - Evaluating
                 - Personalizing
+                - Exporting
                 - Suspended
                 - Blocked
                 - Succeeded
@@ -8358,6 +9199,10 @@ spec:
                 description: Numbers of the rounds that made no model, because key holders could not
                   open their sealed updates. Abandoned rounds count towards spec.rounds.
                 x-kubernetes-list-type: atomic
+              lostUpdates:
+                type: integer
+                description: Number of updates that the published rounds asked for, but that failed,
+                  were late or were rejected.
               reported:
                 description: Number of participants that reported in this round and of those invited,
                   in quarantine or out of privacy budget, like 1/2. After a success without any update
@@ -8499,6 +9344,37 @@ spec:
                 - round
                 - path
                 - digest
+                type: object
+              output:
+                description: The place of spec.output, from when the rounds have succeeded. The model
+                  is there once the condition Complete is true.
+                properties:
+                  claimName:
+                    description: Name of the PersistentVolumeClaim with the model.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  path:
+                    description: Folder of the model on that claim.
+                    maxLength: 1024
+                    title: text
+                    type: string
+                  startedAt:
+                    description: When the rounds succeeded.
+                    format: date-time
+                    type: string
+                  reason:
+                    description: How the rounds ended, which becomes the training's reason.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Human-readable explanation of `reason`.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                required:
+                - startedAt
                 type: object
               base:
                 description: Commit and digest of the base model, if spec.model.base.hub is set.
@@ -8644,6 +9520,26 @@ spec:
                     - Platform
                     type: string
                 type: object
+              operator:
+                maxLength: 253
+                title: text
+                type: string
+                description: The operator that runs the training, as namespace/name. Other operators
+                  leave it alone, unless the annotation fedtrain.dev/operator names one of them.
+              labels:
+                maxProperties: 34
+                type: object
+                description: 'The labels that the training had at its start, and that its Jobs get:
+                  Kueue''s queue-name and priority-class, and those in the chart''s trainingPods.copiedLabels.'
+                additionalProperties:
+                  maxLength: 253
+                  type: string
+              pods:
+                type: string
+                description: PerRound if the operator has given up resident pods, because Kueue manages
+                  the Jobs.
+                enum:
+                - PerRound
               folders:
                 description: Digest of the names of the participants that have a folder on the exchange
                   volume.
@@ -9189,6 +10085,8 @@ spec:
                 - type
                 x-kubernetes-list-type: map
             type: object
+            default:
+              observedGeneration: 0
         required:
         - spec
         x-kubernetes-validations:
@@ -9369,6 +10267,7 @@ metadata:
   name: federatedrounds.fedtrain.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
   group: fedtrain.dev
   names:
@@ -11202,6 +12101,116 @@ spec:
                 maxItems: 3
                 type: array
                 x-kubernetes-list-type: atomic
+              output:
+                description: The task that writes the final model to the claim of spec.output, in
+                  the last round.
+                properties:
+                  name:
+                    description: Name of the participant that does the task; empty for the preparation
+                      and the aggregation.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  state:
+                    description: State of the task. The state Accepted is final. If too few participants
+                      report, the operator again invites those that are Failed, Late, Rejected or
+                      Dropped.
+                    enum:
+                    - Invited
+                    - Running
+                    - Retrying
+                    - Suspended
+                    - Reported
+                    - Accepted
+                    - Rejected
+                    - Failed
+                    - Late
+                    - Dropped
+                    type: string
+                  attempt:
+                    description: Number of the task's latest attempt, counted from 1.
+                    type: integer
+                  failures:
+                    description: Number of failed attempts that count against spec.retries.
+                    type: integer
+                  failure:
+                    description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                      or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
+                      goes back to the phase Training.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  lastFailure:
+                    description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  reason:
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Human-readable explanation of `reason`.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  startedAt:
+                    format: date-time
+                    type: string
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
+                  notBefore:
+                    format: date-time
+                    type: string
+                    description: When the next attempt of the task starts. For a task that waits for
+                      an absent site and that the training cannot do without, when the round gives
+                      up on it.
+                  samples:
+                    type: integer
+                    description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
+                  weight:
+                    type: number
+                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                  seconds:
+                    type: number
+                    description: Duration of the task in seconds, as its process measured it.
+                  norm:
+                    type: number
+                    description: Norm of the accepted update's parameters, to three digits; missing
+                      if there are more than about 100 updates.
+                  cosine:
+                    type: number
+                    description: Cosine between the accepted update and the combined update of the
+                      round, estimated from samples of both updates.
+                  digest:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the update or model that the task published.
+                  baseModel:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the frozen base model, computed by the task that makes
+                      the initial model.
+                  epsilon:
+                    type: number
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
+                  metrics:
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts behind its metrics.
+                type: object
               accepted:
                 description: Number of accepted updates and of invited participants, like 2/3.
                 maxLength: 253
@@ -11234,6 +12243,7 @@ metadata:
   name: federatedsites.fedtrain.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
   group: fedtrain.dev
   names:
@@ -11520,6 +12530,9 @@ rules:
 - apiGroups: [scheduling.k8s.io]
   resources: [podgroups]
   verbs: [get, create]
+- apiGroups: [kueue.x-k8s.io]
+  resources: [workloads]
+  verbs: [list]
 - apiGroups: [""]
   resources: [pods]
   verbs: [list]
@@ -11761,7 +12774,7 @@ spec:
         - name: FEDTRAIN_CONTROLLER_IMAGE
           value: "registry.example.com/fedtrain/controller:0.5.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+          value: "{\"aggregationResources\":{\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -11822,6 +12835,7 @@ metadata:
   name: federatedtrainings.fedtrain.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -11887,6 +12901,7 @@ metadata:
   name: federatedtrainings.fedtrain.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
   policyName: federatedtrainings.fedtrain.dev
   validationActions:

@@ -1836,6 +1836,116 @@ spec:
                 maxItems: 3
                 type: array
                 x-kubernetes-list-type: atomic
+              output:
+                description: The task that writes the final model to the claim of spec.output, in
+                  the last round.
+                properties:
+                  name:
+                    description: Name of the participant that does the task; empty for the preparation
+                      and the aggregation.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  state:
+                    description: State of the task. The state Accepted is final. If too few participants
+                      report, the operator again invites those that are Failed, Late, Rejected or
+                      Dropped.
+                    enum:
+                    - Invited
+                    - Running
+                    - Retrying
+                    - Suspended
+                    - Reported
+                    - Accepted
+                    - Rejected
+                    - Failed
+                    - Late
+                    - Dropped
+                    type: string
+                  attempt:
+                    description: Number of the task's latest attempt, counted from 1.
+                    type: integer
+                  failures:
+                    description: Number of failed attempts that count against spec.retries.
+                    type: integer
+                  failure:
+                    description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                      or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
+                      goes back to the phase Training.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  lastFailure:
+                    description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  reason:
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Human-readable explanation of `reason`.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  startedAt:
+                    format: date-time
+                    type: string
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
+                  notBefore:
+                    format: date-time
+                    type: string
+                    description: When the next attempt of the task starts. For a task that waits for
+                      an absent site and that the training cannot do without, when the round gives
+                      up on it.
+                  samples:
+                    type: integer
+                    description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
+                  weight:
+                    type: number
+                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                  seconds:
+                    type: number
+                    description: Duration of the task in seconds, as its process measured it.
+                  norm:
+                    type: number
+                    description: Norm of the accepted update's parameters, to three digits; missing
+                      if there are more than about 100 updates.
+                  cosine:
+                    type: number
+                    description: Cosine between the accepted update and the combined update of the
+                      round, estimated from samples of both updates.
+                  digest:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the update or model that the task published.
+                  baseModel:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the frozen base model, computed by the task that makes
+                      the initial model.
+                  epsilon:
+                    type: number
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
+                  metrics:
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts behind its metrics.
+                type: object
               accepted:
                 description: Number of accepted updates and of invited participants, like 2/3.
                 maxLength: 253

@@ -2549,8 +2549,8 @@ spec:
                     type: string
                   resources:
                     description: Resources of the pods that run fedtrain's own code, to aggregate
-                      updates, prepare the exchange volume or import a model. By default they request
-                      100m CPU and 256Mi memory, with no limits.
+                      updates, prepare the exchange volume or import a model. Defaults to the chart's
+                      trainingPods.aggregationResources.
                     properties:
                       requests:
                         maxProperties: 16
@@ -3592,6 +3592,72 @@ spec:
                       as in spec.stop.
                 type: object
                 default: {}
+              output:
+                description: After the last round, a Job writes the global model and its card into
+                  a claim, as `fedtrain export` would. The training succeeds only then. You can edit
+                  or remove this until it has.
+                properties:
+                  claimName:
+                    description: PersistentVolumeClaim in the training's namespace. It cannot be the
+                      exchange volume, or have a participant's data or scratch.
+                    example: hospital-a-data
+                    maxLength: 253
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    title: name of a Kubernetes object
+                    type: string
+                  path:
+                    example: models/base.safetensors
+                    maxLength: 1024
+                    minLength: 1
+                    pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
+                    title: relative path without . and ..
+                    type: string
+                    description: Folder on the claim, which must be missing or empty. Defaults to
+                      the training's name.
+                  merge:
+                    default: false
+                    description: Merge an adapter into its base model, so that the output is a whole
+                      model. This runs in the trainer's image, which needs Transformers, PEFT and
+                      fedtrain 0.5.0 or later.
+                    type: boolean
+                  dtype:
+                    default: fp32
+                    description: Type of the tensors in the output.
+                    enum:
+                    - fp32
+                    - bf16
+                    type: string
+                  resources:
+                    description: Resources of the Job's pod. Defaults to aggregation.resources.
+                    properties:
+                      requests:
+                        maxProperties: 16
+                        type: object
+                        description: Minimum amount of each resource that a pod needs.
+                        additionalProperties:
+                          anyOf:
+                          - type: integer
+                          - type: string
+                          maxLength: 32
+                          pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                          x-kubernetes-int-or-string: true
+                      limits:
+                        maxProperties: 16
+                        type: object
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
+                        additionalProperties:
+                          anyOf:
+                          - type: integer
+                          - type: string
+                          maxLength: 32
+                          pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                          x-kubernetes-int-or-string: true
+                    type: object
+                required:
+                - claimName
+                type: object
               history:
                 default: 1000
                 description: Number of FederatedRounds to keep; older ones are deleted.
@@ -4544,6 +4610,7 @@ spec:
                 - Aggregating
                 - Evaluating
                 - Personalizing
+                - Exporting
                 - Suspended
                 - Blocked
                 - Succeeded
@@ -4824,6 +4891,37 @@ spec:
                 - round
                 - path
                 - digest
+                type: object
+              output:
+                description: The place of spec.output, from when the rounds have succeeded. The model
+                  is there once the condition Complete is true.
+                properties:
+                  claimName:
+                    description: Name of the PersistentVolumeClaim with the model.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  path:
+                    description: Folder of the model on that claim.
+                    maxLength: 1024
+                    title: text
+                    type: string
+                  startedAt:
+                    description: When the rounds succeeded.
+                    format: date-time
+                    type: string
+                  reason:
+                    description: How the rounds ended, which becomes the training's reason.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Human-readable explanation of `reason`.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                required:
+                - startedAt
                 type: object
               base:
                 description: Commit and digest of the base model, if spec.model.base.hub is set.

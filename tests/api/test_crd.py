@@ -299,3 +299,13 @@ def test_no_field_of_a_spec_leads_to_another_namespace() -> None:
     assert ".exchange.claimName" in paths
     assert ".trainer.env[].valueFrom.secretKeyRef.name" in paths
     assert not [path for path in paths if "namespace" in path.lower()]
+
+
+@EACH
+def test_the_definition_is_small_enough_for_client_side_apply(definition):
+    """`kubectl apply` copies it into an annotation, and all annotations together have 256 KiB."""
+    text = json.dumps(definition, separators=(",", ":"), ensure_ascii=False)
+    for character in "<>&":  # Go escapes these
+        text = text.replace(character, "\\u0000")
+    room_for_tools = 4096  # Argo CD and Helm add labels and annotations
+    assert len(text.encode()) <= 256 * 1024 - room_for_tools

@@ -293,3 +293,13 @@ def test_a_cluster_needs_no_shared_image_if_each_participant_has_one(judge, a_tr
     for participant in training["spec"]["participants"]:
         participant["trainer"] = {"image": image}
     assert judge(training) == (0, ["digits is valid: 3 rounds with 2 participants"])
+
+
+def test_a_file_that_is_too_large_for_a_manifest_is_refused_before_it_is_parsed(tmp_path):
+    file = tmp_path / "notes.csv"
+    file.write_bytes(b"[" * (manifest.SIZE_LIMIT + 1))
+    with pytest.raises(manifest.UnreadableError, match="larger than 4 MiB"):
+        manifest.load(str(file))
+    file.write_text("participants:\n" + "- {name: north}\n" * 100_000)
+    with pytest.raises(manifest.UnreadableError, match="at most 1,000 participants"):
+        manifest.load(str(file))

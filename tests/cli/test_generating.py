@@ -2,11 +2,12 @@
 
 import pytest
 
-from fedoperator.cards import model_card
 from fedoperator.client import manifest
 from fedoperator.local import console
 from fedoperator.report import settings
+from fedoperator.rounds import card_facts
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.cards import model_card
 from fedtrain.contract import training_folder
 from tests.support.rounds.simulator import a_spec, a_training
 
@@ -47,7 +48,7 @@ def test_settings_that_cannot_take_effect_get_a_warning(recipe, fields, named):
 
 def test_the_report_and_the_card_show_the_settings():
     training = a_training(**with_recipe(GENERATES | {"shortenPrompts": True, "loraLayers": 2}))
-    origin, model = model_card.Origin.from_training(training, 1), {"round": 1, "digest": "a"}
+    origin, model = card_facts.collect(training, 1), {"round": 1, "digest": "a"}
     card = model_card.render_card(model, origin, (None, None), is_adapter=True)
     for text in (card, settings._describe_settings(training)):
         assert "loraLayers 2; maxNewTokens 16; shortenPrompts True" in text

@@ -12,13 +12,13 @@ import yaml
 
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.cards import model_card
 from fedoperator.cli import main, sdk
 from fedoperator.cli.commands.init import document
 from fedoperator.local import project_folders
 from fedoperator.rounds import workloads
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
+from fedtrain.cards import model_card
 from fedtrain.errors import ContractError
 from fedtrain.files import hub_download
 from fedtrain.identity.credentials import ParticipantIdentity

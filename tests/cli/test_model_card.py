@@ -8,8 +8,10 @@ import numpy as np
 import pytest
 import yaml
 
-from fedoperator.cards import model_card
 from fedoperator.cli import main
+from fedoperator.rounds import card_facts
+from fedtrain.cards import model_card
+from fedtrain.contract import TrainingFacts
 from tests.support import reports
 
 MANIFEST = {
@@ -25,7 +27,7 @@ def rows_of(card):
 
 
 def render(training):
-    origin = training and model_card.Origin.from_training(training, MANIFEST["round"])
+    origin = training and card_facts.collect(training, MANIFEST["round"])
     return rows_of(model_card.render_card(MANIFEST, origin, (None, None), is_adapter=False))
 
 
@@ -66,7 +68,8 @@ def test_an_export_has_a_card_that_names_no_folder(a_training, tmp_path, loaded,
 def test_the_card_of_a_whole_model_names_the_base_model_that_was_fetched(a_training, tmp_path):
     folder = a_training().begin({"w": np.ones(3, np.float32)})
     fetched = {"hub": "org/model", "commit": "c0ffee", "digest": "blake3:ab"}
-    model_card.write_card(folder, tmp_path, reports.a_training(base=fetched), None)
+    facts = card_facts.collect(reports.a_training(base=fetched), 0)
+    model_card.write_card(folder, tmp_path, facts, None)
     rows = rows_of((tmp_path / "README.md").read_text())
     assert (rows["Base model"], rows["Revision of the base model"]) == ("org/model", "c0ffee")
 
@@ -79,7 +82,7 @@ def test_a_card_has_the_recipes_system_prompt_as_text():
         "trainer": {"image": "recipes"},
         "participants": [{"name": "a", "data": {"claimName": "a"}}],
     }
-    origin = model_card.Origin.from_training(reports.a_training(spec=spec), 3)
+    origin = card_facts.collect(reports.a_training(spec=spec), 3)
     card = model_card.render_card(MANIFEST, origin, (None, None), is_adapter=False)
     assert card.endswith("\n\n    Be brief.\n    # <b>Really\n")
 
@@ -90,7 +93,7 @@ def test_a_card_has_the_recipes_system_prompt_as_text():
 )
 def test_a_value_from_the_coordinator_stays_text(text):
     manifest = {**MANIFEST, "base_model": text, "last_accepted": {text: [3, 1]}}
-    origin = model_card.Origin(name="digits", system_prompt=text)
+    origin = TrainingFacts(name="digits", system_prompt=text)
     card = model_card.render_card(manifest, origin, ("org/model", text), is_adapter=True)
     rows = rows_of("\n".join(line for line in card.split("\n") if line.startswith("|")))
     for key in ("Digest of the base model", "Participants", "Revision of the base model"):
@@ -109,7 +112,7 @@ def test_the_code_sends_the_system_prompt_as_text(a_training, tmp_path, architec
     folder = a_training().begin({"w": np.ones(3, np.float32)})
     (tmp_path / "config.json").write_text(json.dumps({"architectures": [architecture]}))
     (tmp_path / "tokenizer_config.json").write_text(json.dumps({"chat_template": template}))
-    model_card.write_card(folder, tmp_path, model_card.Origin(name="a", system_prompt=prompt), None)
+    model_card.write_card(folder, tmp_path, TrainingFacts(name="a", system_prompt=prompt), None)
     code = (tmp_path / "README.md").read_text().split("```")[1].removeprefix("python")
     nodes = list(ast.walk(ast.parse(code)))
     assert prompt in [node.value for node in nodes if isinstance(node, ast.Constant)]

@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from fedoperator.cards import model_card
 from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.agent.results import spending
 from fedtrain import export
 from fedtrain.aggregation import manifest_builder
 from fedtrain.aggregation.storage.checkpoint_import import import_model
 from fedtrain.aggregation.storage.earlier_model import copy_model
-from fedtrain.contract import BASE_ENV, ContinueTask, ImportTask, ModelRef, Role
+from fedtrain.cards import model_card
+from fedtrain.contract import BASE_ENV, ContinueTask, ImportTask, ModelRef, Role, TrainingFacts
 from fedtrain.privacy import accounting
 from tests.support.models.adapters import Training
 from tests.support.privacy.shared_budget import BUDGET, RATE, a_task, spend
@@ -107,7 +107,7 @@ def test_an_unknown_start_is_not_covered(train, tmp_path):
 @pytest.mark.promise
 def test_the_noise_of_a_released_version_is_never_promised(train, tmp_path):
     old = as_released(train("old", epsilon=8))
-    stored = model_card.Origin(name="old", privacy="at most epsilon 8 for each patient")
+    stored = TrainingFacts(name="old", privacy="at most epsilon 8 for each patient")
     stated = read_card(exported(old, tmp_path / "1", stored))[0]["Differential privacy"]
     assert "epsilon 8 for each person, but do not rely on it" in stated
     for name, source in (("a", tmp_path / "1"), ("b", old)):
@@ -118,7 +118,7 @@ def test_the_noise_of_a_released_version_is_never_promised(train, tmp_path):
 
 def test_a_sites_result_passes_on_what_its_card_says(train, tmp_path):
     first = train("first", epsilon=8)
-    result = exported(first, tmp_path / "result", model_card.Origin(name="first", privacy="none"))
+    result = exported(first, tmp_path / "result", TrainingFacts(name="first", privacy="none"))
     assert read_card(exported(train("a", result), tmp_path / "a2"))[1] == ["none"]
     # A result of a released agent has no history file, but the model as it arrived.
     (result / HISTORY).unlink()
@@ -173,7 +173,7 @@ def test_a_released_result_of_unknown_privacy_still_warns_of_its_noise(train, tm
 @pytest.mark.parametrize("make", [as_released, lambda folder: folder], ids=["old", "new"])
 def test_noise_that_is_known_to_be_predictable_is_not_hedged(train, tmp_path, make):
     known = "not guaranteed: 1 of 1 updates had predictable noise"
-    origin = model_card.Origin(name="first", privacy=known)
+    origin = TrainingFacts(name="first", privacy=known)
     out = exported(make(train("first", epsilon=8)), tmp_path / "out", origin)
     assert read_card(out)[0]["Differential privacy"] == known
 
@@ -207,7 +207,7 @@ def test_a_sites_card_has_both_totals_and_the_colluders_of_its_own_roster(train,
     for attempt in (1, 2):
         spend(folder, a_task(attempt=attempt), minimum=6, colluders=2)
     stated = spending.describe(root, "bank", a_task().uid, "epsilon 0.1")
-    origin = model_card.Origin(name="first", privacy=stated)
+    origin = TrainingFacts(name="first", privacy=stated)
     result = exported(train("first", epsilon=3), tmp_path / "result", origin)
     _, (earlier,) = read_card(exported(train("second", result), tmp_path / "second-out"))
     noise = accounting.calibrate_noise(3, 1e-5, RATE, BUDGET["rounds"])

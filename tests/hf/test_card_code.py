@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 import torch
 
-from fedoperator.cards import card_code, model_card
 from fedtrain import export
+from fedtrain.cards import card_code, model_card
 from tests.support.models.adapters import Training
 from tests.support.models.checkpoints import a_checkpoint, a_tokenizer, adapt, an_encoder, train
 from tests.support.models.language_model import TOKENS, a_language_model

@@ -8,7 +8,7 @@ import torch
 import transformers
 
 from benchmarks.harness import older_transformers
-from fedoperator.cards.card_code import choose_code
+from fedtrain.cards.card_code import choose_code
 from fedtrain.contract import BASE_ENV, DATA_ENV, TRIAL_DATA_FILE, TRIAL_ENV
 from fedtrain.errors import ContractError, DataError
 from fedtrain.export import export

@@ -8,8 +8,8 @@ import transformers
 from sentence_transformers import SentenceTransformer
 from sentence_transformers.sentence_transformer import modules
 
-from fedoperator.cards import card_code
 from fedtrain import export
+from fedtrain.cards import card_code
 from tests.support.recipes.classifier import (
     LABELS,
     ClassifierSite,

@@ -11,7 +11,7 @@ import torch
 import transformers
 from safetensors.torch import load_file, save_file
 
-from fedoperator.cards import card_code
+from fedtrain.cards import card_code
 from fedtrain.contract import RECIPE_FILE, history
 from fedtrain.files import hub_download
 from fedtrain.hf.merge import merge

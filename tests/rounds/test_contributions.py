@@ -3,10 +3,11 @@
 import json
 
 from fedoperator.api.baseline_status import Baselines, ParticipantScores
-from fedoperator.cards import model_card
 from fedoperator.cli.commands import describe
 from fedoperator.local import console
+from fedoperator.rounds import card_facts
 from fedoperator.rounds.observed import Failure
+from fedtrain.cards import model_card
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, with_a_budget
 
@@ -54,7 +55,7 @@ def test_the_model_card_names_who_is_missing(tmp_path):
     north = ParticipantScores(name="north", alone={"loss": 2}, together={"loss": 1})
     baselines = Baselines(round=3, participants=[north, ParticipantScores(name="south")])
     training = training.replace(status=training.status.replace(baselines=baselines))
-    model_card.write_card(tmp_path, tmp_path, training, None)
+    model_card.write_card(tmp_path, tmp_path, card_facts.collect(training, 3), None)
     card = (tmp_path / "README.md").read_text()
     assert "| Participants without an update | south |" in card
     assert "| Not in that verdict | south |" in card

@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 from sklearn.metrics import precision_recall_fscore_support
 
-from fedoperator.cards import model_card
 from fedoperator.cli.main import main
 from fedoperator.report import page
+from fedoperator.rounds import card_facts
 from fedoperator.rounds.result_parsing import trim_result
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
 from fedtrain.aggregation.scoring import compute_totals
+from fedtrain.cards import model_card
 from fedtrain.contract import LabelCounts, LabelTable, Message, Role, ScoreTask
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
@@ -85,7 +86,7 @@ def test_every_view_shows_them_and_names_a_label_without_test_records(
     assert main(["describe", str(folder.root)]) == 0
     (tmp_path / contract.MANIFEST_FILE).write_text('{"round": 1, "digest": "d"}')
     (tmp_path / contract.SCHEMA_FILE).write_text("{}")
-    model_card.write_card(tmp_path, tmp_path, training, None)
+    model_card.write_card(tmp_path, tmp_path, card_facts.collect(training, 1), None)
     card, html = (tmp_path / model_card.FILE).read_text(), page.render(training, [])
     for view in (capsys.readouterr().out, card, html):
         assert f"{scores.labels[1].recall:.4f}" in view

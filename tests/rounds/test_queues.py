@@ -4,7 +4,7 @@ participants.
 
 import pytest
 
-from fedoperator.resources import job_status, jobs
+from fedoperator.resources import job_status, jobs, queue_status
 from fedoperator.resources.labels import ATTEMPT_LABEL
 from fedoperator.rounds.observed import WorkloadState
 from fedtrain.contract import Role
@@ -300,3 +300,31 @@ def test_a_resident_pod_that_is_evicted_in_a_later_round_loses_no_attempt():
     assert [i for i in cluster.resident_jobs() if i.participant == "north"] == [north]
     cluster.mark_queued(north)
     assert_finishes_per_round(cluster)
+
+
+def a_workload(reason: str, message: str) -> dict:
+    condition = {"type": "QuotaReserved", "status": "False", "reason": reason, "message": message}
+    return {"status": {"conditions": [condition]}}
+
+
+@pytest.mark.parametrize(
+    ("workloads", "reason", "quoted"),
+    [
+        ([a_workload("Inadmissible", "LocalQueue qq doesn't exist")], "Inadmissible", "qq doesn't"),
+        ([a_workload("Pending", "8Gi > maximum capacity (4Gi)")], "Queued", "maximum capacity"),
+        (
+            [{"status": {"admissionChecks": [{"name": "nodes", "state": "Pending"}]}}],
+            "Queued",
+            "nodes",
+        ),
+        ([{}], "Queued", "team-a"),
+        (None, "Queued", "team-a"),
+        ([], "Inadmissible", "no Workload"),
+    ],
+)
+def test_a_waiting_job_quotes_its_workload(workloads, reason, quoted):
+    job = a_job(spec={"suspend": True})
+    job["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] = "team-a"
+    problem = queue_status.apply_workloads(job_status.read_job(job), workloads).problem
+    assert problem.reason == reason
+    assert quoted in problem.message

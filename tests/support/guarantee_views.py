@@ -13,7 +13,6 @@ from typing import Any
 import yaml
 
 from fedoperator.api.consent import RequestContext
-from fedoperator.cards import model_card
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.cli.main import main
 from fedoperator.client.training_reader import LocalSource
@@ -24,6 +23,7 @@ from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer
 from fedoperator.report import page
 from fedoperator.report.owner import terms
+from fedoperator.rounds import card_facts
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent import request_text
@@ -32,6 +32,7 @@ from fedoperator.sites.agent.results import spending
 from fedoperator.sites.agent.results.history import History
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.gateway.notice_board import NoticeBoard
+from fedtrain.cards import model_card
 from fedtrain.contract import Role
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
@@ -101,7 +102,7 @@ class Views:
                 folder.write_round(record, training)
         with contextlib.redirect_stdout(io.StringIO()) as watched:
             ProgressPrinter(console.Console(), lambda _, n: rounds.get(n)).update(training)
-        origin, manifest = model_card.Origin.from_training(training, 1), {"round": 1, "digest": "d"}
+        origin, manifest = card_facts.collect(training, 1), {"round": 1, "digest": "d"}
         views = {
             "run": console.format_result(training, self.root),
             "watch": watched.getvalue(),

@@ -9,7 +9,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fedoperator.api.privacy import Budget
-from fedoperator.cards import model_card
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.report import forms, training_list
@@ -18,6 +17,8 @@ from fedoperator.rounds import continuation, result_parsing
 from fedoperator.sites.agent.consent import request_text
 from fedoperator.tracking import run_data
 from fedtrain import contract, launch
+from fedtrain.cards import model_card
+from fedtrain.contract import TrainingFacts
 from fedtrain.privacy import accounting
 from tests.support.guarantee_views import Views, flatten, list_parties
 from tests.support.rounds.simulator import a_cluster, with_a_budget
@@ -138,7 +139,7 @@ def test_the_history_in_a_copied_model_counts_too():
 
 def test_local_noise_comes_with_the_caveat_about_a_person_at_two_sites():
     consent, manifest = a_consent(offer(budget=BUDGET)), {"round": 1, "digest": "d"}
-    origin = model_card.Origin(name="digits", privacy=contract.describe_budget(BUDGET))
+    origin = TrainingFacts(name="digits", privacy=contract.describe_budget(BUDGET))
     card = model_card.render_card(manifest, origin, (None, None), is_adapter=False)
     for text in card, " ".join(request_text.describe_request(consent, consent.spec)):
         assert "at several participants is protected less" in flatten(text)

@@ -9,6 +9,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   group: fedtrain.dev
@@ -2253,6 +2254,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   group: fedtrain.dev
@@ -2448,6 +2450,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   group: fedtrain.dev
@@ -4995,8 +4998,8 @@ spec:
                     type: string
                   resources:
                     description: Resources of the pods that run fedtrain's own code, to aggregate
-                      updates, prepare the exchange volume or import a model. By default they request
-                      100m CPU and 256Mi memory, with no limits.
+                      updates, prepare the exchange volume or import a model. Defaults to the chart's
+                      trainingPods.aggregationResources.
                     properties:
                       requests:
                         maxProperties: 16
@@ -6038,6 +6041,72 @@ spec:
                       as in spec.stop.
                 type: object
                 default: {}
+              output:
+                description: After the last round, a Job writes the global model and its card into
+                  a claim, as `fedtrain export` would. The training succeeds only then. You can edit
+                  or remove this until it has.
+                properties:
+                  claimName:
+                    description: PersistentVolumeClaim in the training's namespace. It cannot be the
+                      exchange volume, or have a participant's data or scratch.
+                    example: hospital-a-data
+                    maxLength: 253
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    title: name of a Kubernetes object
+                    type: string
+                  path:
+                    example: models/base.safetensors
+                    maxLength: 1024
+                    minLength: 1
+                    pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
+                    title: relative path without . and ..
+                    type: string
+                    description: Folder on the claim, which must be missing or empty. Defaults to
+                      the training's name.
+                  merge:
+                    default: false
+                    description: Merge an adapter into its base model, so that the output is a whole
+                      model. This runs in the trainer's image, which needs Transformers, PEFT and
+                      fedtrain 0.5.0 or later.
+                    type: boolean
+                  dtype:
+                    default: fp32
+                    description: Type of the tensors in the output.
+                    enum:
+                    - fp32
+                    - bf16
+                    type: string
+                  resources:
+                    description: Resources of the Job's pod. Defaults to aggregation.resources.
+                    properties:
+                      requests:
+                        maxProperties: 16
+                        type: object
+                        description: Minimum amount of each resource that a pod needs.
+                        additionalProperties:
+                          anyOf:
+                          - type: integer
+                          - type: string
+                          maxLength: 32
+                          pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                          x-kubernetes-int-or-string: true
+                      limits:
+                        maxProperties: 16
+                        type: object
+                        description: Maximum amount of each resource that a pod may use. Set the number
+                          of GPUs here.
+                        additionalProperties:
+                          anyOf:
+                          - type: integer
+                          - type: string
+                          maxLength: 32
+                          pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                          x-kubernetes-int-or-string: true
+                    type: object
+                required:
+                - claimName
+                type: object
               history:
                 default: 1000
                 description: Number of FederatedRounds to keep; older ones are deleted.
@@ -6990,6 +7059,7 @@ spec:
                 - Aggregating
                 - Evaluating
                 - Personalizing
+                - Exporting
                 - Suspended
                 - Blocked
                 - Succeeded
@@ -7270,6 +7340,37 @@ spec:
                 - round
                 - path
                 - digest
+                type: object
+              output:
+                description: The place of spec.output, from when the rounds have succeeded. The model
+                  is there once the condition Complete is true.
+                properties:
+                  claimName:
+                    description: Name of the PersistentVolumeClaim with the model.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  path:
+                    description: Folder of the model on that claim.
+                    maxLength: 1024
+                    title: text
+                    type: string
+                  startedAt:
+                    description: When the rounds succeeded.
+                    format: date-time
+                    type: string
+                  reason:
+                    description: How the rounds ended, which becomes the training's reason.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Human-readable explanation of `reason`.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                required:
+                - startedAt
                 type: object
               base:
                 description: Commit and digest of the base model, if spec.model.base.hub is set.
@@ -8163,6 +8264,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   group: fedtrain.dev
@@ -9997,6 +10099,116 @@ spec:
                 maxItems: 3
                 type: array
                 x-kubernetes-list-type: atomic
+              output:
+                description: The task that writes the final model to the claim of spec.output, in
+                  the last round.
+                properties:
+                  name:
+                    description: Name of the participant that does the task; empty for the preparation
+                      and the aggregation.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  state:
+                    description: State of the task. The state Accepted is final. If too few participants
+                      report, the operator again invites those that are Failed, Late, Rejected or
+                      Dropped.
+                    enum:
+                    - Invited
+                    - Running
+                    - Retrying
+                    - Suspended
+                    - Reported
+                    - Accepted
+                    - Rejected
+                    - Failed
+                    - Late
+                    - Dropped
+                    type: string
+                  attempt:
+                    description: Number of the task's latest attempt, counted from 1.
+                    type: integer
+                  failures:
+                    description: Number of failed attempts that count against spec.retries.
+                    type: integer
+                  failure:
+                    description: 'Class of the last failure, which is Free, Counted, Contract, Data
+                      or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
+                      goes back to the phase Training.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  lastFailure:
+                    description: Cause of the last failed attempt, kept when a later attempt succeeds.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  reason:
+                    description: 'Why the task is not progressing: it failed, was rejected, or its
+                      pods cannot start.'
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Human-readable explanation of `reason`.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  startedAt:
+                    format: date-time
+                    type: string
+                    description: When all pods of the latest attempt were first ready. With 500 or
+                      more invited participants, it is removed when the task ends.
+                  notBefore:
+                    format: date-time
+                    type: string
+                    description: When the next attempt of the task starts. For a task that waits for
+                      an absent site and that the training cannot do without, when the round gives
+                      up on it.
+                  samples:
+                    type: integer
+                    description: Number of samples that the participant reported, in the unit of spec.weight.
+                      It is absent for an update with shared noise, where nobody counts people.
+                  weight:
+                    type: number
+                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                  seconds:
+                    type: number
+                    description: Duration of the task in seconds, as its process measured it.
+                  norm:
+                    type: number
+                    description: Norm of the accepted update's parameters, to three digits; missing
+                      if there are more than about 100 updates.
+                  cosine:
+                    type: number
+                    description: Cosine between the accepted update and the combined update of the
+                      round, estimated from samples of both updates.
+                  digest:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the update or model that the task published.
+                  baseModel:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Digest of the frozen base model, computed by the task that makes
+                      the initial model.
+                  epsilon:
+                    type: number
+                    description: Privacy budget that each person of the participant has spent in this
+                      training so far.
+                  metrics:
+                    description: Metrics that the script reported. With a privacy budget, they stay
+                      at the participant.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      type: number
+                  counts:
+                    type: boolean
+                    description: True if the participant also published the counts behind its metrics.
+                type: object
               accepted:
                 description: Number of accepted updates and of invited participants, like 2/3.
                 maxLength: 253
@@ -10030,6 +10242,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   group: fedtrain.dev

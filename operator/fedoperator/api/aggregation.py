@@ -31,8 +31,7 @@ class Aggregation(Model):
 
     resources: Resources | None = None
     """Resources of the pods that run fedtrain's own code, to aggregate updates, prepare the
-    exchange volume or import a model. By default they request 100m CPU and 256Mi memory, with no
-    limits."""
+    exchange volume or import a model. Defaults to the chart's trainingPods.aggregationResources."""
 
     image: Annotated[str, Field(min_length=1, max_length=512)] | None = None
     """Image with fedtrain and the class of the strategy Custom, which aggregates instead of

@@ -371,6 +371,7 @@ _TASK_FIELDS = (
     (Role.PERSONALIZE, "personalization"),
     (Role.ALONE, "alone"),
     (Role.SCORE, "scoring"),
+    (Role.OUTPUT, "output"),
 )
 """The fields of a round's status that hold tasks, with the role of their tasks."""
 
@@ -496,6 +497,9 @@ class RoundStatus(StatusModel):
 
     scoring: Annotated[list[ScoringStatus], Field(max_length=3)] = []
     """The tasks that add up the counts of `evaluation`, `personalization` and `alone`."""
+
+    output: TaskStatus | None = None
+    """The task that writes the final model to the claim of spec.output, in the last round."""
 
     accepted: ShortText = ""
     """Number of accepted updates and of invited participants, like 2/3."""

@@ -179,6 +179,26 @@ class PinnedDefaults(StatusModel):
     """Who chooses the pods' user and groups, unless spec.security does."""
 
 
+class OutputStatus(StatusModel):
+    """The place of spec.output, from when the rounds have succeeded. The model is there once the
+    condition Complete is true."""
+
+    claim_name: ShortText = ""
+    """Name of the PersistentVolumeClaim with the model."""
+
+    path: Annotated[str, Field(max_length=1024, title="text")] = ""
+    """Folder of the model on that claim."""
+
+    started_at: datetime
+    """When the rounds succeeded."""
+
+    reason: ShortText = ""
+    """How the rounds ended, which becomes the training's reason."""
+
+    message: MessageText = ""
+    """Human-readable explanation of `reason`."""
+
+
 Phase = Literal[
     "Pending",
     "Initialising",
@@ -186,6 +206,7 @@ Phase = Literal[
     "Aggregating",
     "Evaluating",
     "Personalizing",
+    "Exporting",
     "Suspended",
     "Blocked",
     "Succeeded",
@@ -247,6 +268,8 @@ class TrainingStatus(StatusModel):
 
     global_model: GlobalModel | None = None
     """The last published global model, which is the result so far."""
+
+    output: OutputStatus | None = None
 
     base: FetchedModel | None = None
     """Commit and digest of the base model, if spec.model.base.hub is set."""
@@ -351,3 +374,8 @@ class TrainingStatus(StatusModel):
     @property
     def terminal(self) -> bool:
         return self.phase in ("Succeeded", "Failed")
+
+    @property
+    def has_ended_rounds(self) -> bool:
+        """Whether no participant gets a further task, although spec.output may be unfinished."""
+        return self.terminal or self.output is not None

@@ -34,6 +34,7 @@ from fedoperator.api.field_types import (
 )
 from fedoperator.api.metric_names import guess_less_is_better
 from fedoperator.api.network import Network
+from fedoperator.api.output import Output
 from fedoperator.api.personalization import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import HEAD_SAMPLE_RATE, SAMPLE_RATE, Budget, Privacy
 from fedoperator.api.recipe import Recipe, RecipeOverride, build_command
@@ -530,6 +531,7 @@ class TrainingSpec(Model):
     evaluation: Evaluation | None = None
     personalization: Personalization | None = None
     keep: Keep = Keep()
+    output: Output | None = None
     history: Annotated[int, Field(ge=2, le=10000)] = 1000
     """Number of FederatedRounds to keep; older ones are deleted."""
 
@@ -579,6 +581,29 @@ class TrainingSpec(Model):
     def base_for(self, participant: Participant) -> BaseCopy | None:
         """The claim and folder from which the participant reads the base model, if any."""
         return participant.base or (self.model.base.claim if self.model.base else None)
+
+    @property
+    def private_claims(self) -> set[str]:
+        """The claims with a participant's data or scratch."""
+        volumes = (volume for party in self.parties for volume in (party.data, party.scratch))
+        return {volume.claim_name for volume in volumes if volume is not None}
+
+    @property
+    def output_needs_base(self) -> bool:
+        """Whether spec.output takes anything from the base model, which a mere adapter does not."""
+        return self.output is not None and (self.output.merge or self.adapters is None)
+
+    @property
+    def output_base(self) -> BaseCopy | None:
+        """The claim from which spec.output reads the base model, unless that is from the hub."""
+        if self.output is None or not self.output_needs_base or self.model.hub is not None:
+            return None
+        for party in self.parties:
+            # A claim that a participant in this cluster mounts is sure to exist.
+            if party.site is None and (copy := self.base_for(party)) is not None:
+                return copy
+        needs_weights = self.output.merge or (self.recipe is not None and self.recipe.freeze_base)
+        return self.model.base.claim if self.model.base and needs_weights else None
 
     @property
     def only_evaluates(self) -> bool:
@@ -786,6 +811,20 @@ class Training(StatusModel):
         """The LocalQueue that the spec names, or else the training's label."""
         named = self.spec.scheduling.queue_name if self.spec.scheduling else None
         return named or (self.status.labels or {}).get(QUEUE_LABEL)
+
+    @property
+    def output_path(self) -> str:
+        """The folder of spec.output on its claim."""
+        given = self.spec.output.path if self.spec.output else None
+        return (given or self.name).rstrip("/")
+
+    def without_output(self) -> Self:
+        """The training as sites and cards see it: it has succeeded once its rounds have."""
+        output = self.status.output
+        if output is None:
+            return self
+        end = {"phase": "Succeeded", "reason": output.reason, "message": output.message}
+        return self.replace(status=self.status.replace(**end))
 
     def with_pins(self) -> Self:
         """The training with status.recipesImage and status.pods in its spec, so that Jobs, hashes

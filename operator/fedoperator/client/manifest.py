@@ -12,7 +12,7 @@ from typing import Any
 
 from fedoperator.api import API_VERSION, consent, rank_warnings, round, score_warnings, site
 from fedoperator.api.training import KIND, TrainingSpec
-from fedoperator.api.validation import validate
+from fedoperator.api.validation import resources, validate
 from fedoperator.client import cluster_fields
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError as UnreadableError
@@ -20,6 +20,9 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
 from fedoperator.common.formatting import join_first
 from fedoperator.verdicts import direction
+
+SIZE_LIMIT = 4 * 2**20
+"""Largest manifest in bytes. Kubernetes stores 1.5 MiB of a training, and a file adds sites."""
 
 
 def parse_trainings(text: str) -> list[dict[str, Any]]:
@@ -60,7 +63,13 @@ def _select_resources(found: list[Any]) -> list[dict[str, Any]]:
 def read_text(path: str) -> str:
     """Read a file, or standard input if `path` is "-". Raises UnreadableError."""
     try:
-        given = sys.stdin.buffer.read() if path == "-" else pathlib.Path(path).read_bytes()
+        with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+            given = file.read(SIZE_LIMIT + 1)
+        if len(given) > SIZE_LIMIT:
+            limit = f"{SIZE_LIMIT // 2**20} MiB"
+            raise UnreadableError(
+                f"is larger than {limit}, the limit of a manifest; check the path"
+            )
         return given.decode("utf-8")
     except IsADirectoryError as error:
         raise UnreadableError("is a directory, not a file") from error
@@ -185,6 +194,9 @@ def validate_all(
     sites: set[str] = set()
     for document in found:
         problems = find_problems(document if for_cluster else cluster_fields.fill_in(document))
+        if for_cluster and not problems and not is_site(document):
+            spec = TrainingSpec.model_validate(document["spec"])
+            problems = list(_check_resources(spec))
         name = name_of(document)
         if is_site(document) and isinstance(name, str):
             if name in sites:
@@ -192,6 +204,11 @@ def validate_all(
                 problems.append(validate.FieldProblem("metadata.name", name, message))
             sites.add(name)
         yield document, problems
+
+
+def _check_resources(spec: TrainingSpec) -> Iterator[validate.FieldProblem]:
+    for field, message in resources.find_problems(spec):
+        yield validate.FieldProblem(field, None, message, operator_only=True)
 
 
 def format_problems(
@@ -209,6 +226,7 @@ def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> 
     yield from cluster_fields.describe_missing(document)
     if not is_site(document):
         spec = TrainingSpec.model_validate(cluster_fields.fill_in(document, sized=False)["spec"])
+        yield from map(str, _check_resources(spec))
         yield from rank_warnings.list_warnings(spec)
         yield from direction.list_warnings(spec)
         yield from score_warnings.find_warnings(spec)

@@ -1,6 +1,7 @@
 """Reads YAML the way kubectl does, and edits a field without losing the file's comments."""
 
 import contextlib
+import itertools
 import json
 import re
 import textwrap
@@ -16,6 +17,9 @@ _Dumper: Any = type("_Dumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),),
 
 _MAX_NODES = 1_000_000
 """Limit on a document's values; the API server accepts only a few hundred thousand."""
+
+_MAX_EVENTS = 300_000
+"""Limit on the keys, values, starts and ends in a text, which decide how long it takes to read."""
 
 
 class _Loader(yaml.SafeLoader):
@@ -87,6 +91,11 @@ def _replace_tabs(text: str) -> str:
 
 def read(text: str) -> list[Any]:
     """The documents of a YAML or JSON text, without empty documents. Raises UnreadableError."""
+    if _is_too_long(text):
+        raise UnreadableError(
+            f"has more than {_MAX_EVENTS:,} keys, values and brackets, which Kubernetes cannot "
+            "store; check the path, and note that a training has at most 1,000 participants"
+        )
     try:
         found = load_documents(text)
     except yaml.reader.ReaderError as error:
@@ -109,6 +118,17 @@ def read(text: str) -> list[Any]:
             "contains too many values, because aliases refer to aliases; write the values out"
         )
     return found
+
+
+def _is_too_long(text: str) -> bool:
+    """Count with libyaml, which takes a second where `_Loader` would take a minute."""
+    if len(text) < _MAX_EVENTS:
+        return False
+    events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    try:
+        return next(itertools.islice(events, _MAX_EVENTS, None), None) is not None
+    except yaml.YAMLError:
+        return False  # `_Loader` stops there too, with a better message
 
 
 def _count_nodes(value: Any, known: dict[int, int]) -> int:

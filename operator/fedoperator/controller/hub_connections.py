@@ -41,7 +41,7 @@ class HubConnections:
             self.forget(key)  # it had a hub until a queue turned resident pods off
             return (), None
         job = _find_hub_job(jobs)
-        if job is None and training.status.terminal:
+        if job is None and training.status.has_ended_rounds:
             self.forget(key)
         if job is None:
             old = self._clients.get(key)
@@ -62,7 +62,7 @@ class HubConnections:
         )
         if not is_synced or client.is_lost():
             # Nobody can be late in a finished or suspended training, so it needs no reports.
-            if training.status.terminal or training.spec.suspend:
+            if training.status.has_ended_rounds or training.spec.suspend:
                 return client.reports(), None
             message = client.problem or f"the hub at {client.address[0]} is not responding"
             remedy = f"allow the operator's pods to reach its port {contract.HUB_PORT}"

@@ -321,7 +321,7 @@ class Runner:
         """Let the sites hear how the run has ended. It began in `first_phase`."""
         if self._gateway is None:
             return
-        phase = self._training.status.phase
+        phase = self._training.without_output().status.phase
         if phase not in IDLE_PHASES:
             out = shlex.quote(str(self._run_dir.root))
             remedy = f"to stop them, run `fedtrain suspend {out}` and rerun the command"
@@ -420,6 +420,9 @@ class Runner:
             training, folder = self._training, self._run_dir
             own = console.format_local_figures(training, folder, is_short=True)
             places = console.format_answers(training, folder)
+            if status.output is not None:
+                place = self._executor.machine.locate_output(status.output.claim_name)
+                places.append(f"output: {place / status.output.path}")
             places += console.format_details_hint(training, shlex.quote(str(folder.root)))
             result = console.format_result(training, folder.exchange, last, own, places)
             if untested := by_label.describe_untested(status.label_scores):
@@ -467,6 +470,8 @@ class Runner:
         if record is None:
             return False
         status = record.status
+        if status.output is not None:
+            return status.output.state == "Retrying" and status.output.failure == Failure.CONTRACT
         task = status.aggregation
         if task and task.state == "Retrying" and task.reason in _STRATEGY_REASONS:
             return True

@@ -59,6 +59,7 @@ class Announcement:
         cls, training: Training, same_spec: Self | None = None, roster: str | None = None
     ) -> Self:
         """`same_spec` announced the same spec and base model, and saves building the requests."""
+        training = training.without_output()
         spec, status = training.spec, training.status
         participants: dict[str, list[str]] = {}
         for participant in spec.participants:

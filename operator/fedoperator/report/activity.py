@@ -40,6 +40,7 @@ _WORK = {
     Role.PERSONALIZE: "fine-tuning the final model",
     Role.ALONE: "training each participant alone",
     Role.SCORE: "adding up the scores",
+    Role.OUTPUT: "writing the final model",
 }
 _WAITS = {
     **dict.fromkeys(absence.AWAITS_CONSENT, "waiting for consent"),

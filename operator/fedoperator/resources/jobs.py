@@ -376,7 +376,10 @@ def _pod_spec(workload: Workload, controller_image: str, defaults: PodDefaults) 
 
 def choose_resources(workload: Workload, defaults: PodDefaults = BUILT_IN) -> Object | None:
     """The requests and limits of a workload's container, if it has any."""
-    own = (workload.trainer or workload.training.spec.aggregation).resources
+    spec = workload.training.spec
+    own = (workload.trainer or spec.aggregation).resources
+    if workload.key.role is Role.OUTPUT and spec.output is not None:
+        own = spec.output.resources or own
     if own is not None:
         return own.to_dict()
     runs_own_code = workload.trainer is None or workload.key.role is Role.OPEN
@@ -401,7 +404,11 @@ def _container(
         container["image"] = (
             aggregation.image if workload.runs_custom_strategy else controller_image
         )
-        container["command"] = ["python", "-m", "fedtrain.aggregation"]
+        if (merger := workload.merger) is not None:
+            container["image"] = merger.image
+            if merger.image_pull_policy is not None:
+                container["imagePullPolicy"] = merger.image_pull_policy
+        container["command"] = ["python", "-m", workload.program]
         container["securityContext"]["readOnlyRootFilesystem"] = True
         return container
     container["image"] = trainer.image
@@ -484,6 +491,8 @@ def environment(workload: Workload, root: str) -> dict[str, str]:
         variables[contract.BASE_LIST_ENV] = "current"
     if workload.base is not None:
         variables[contract.BASE_ENV] = workload.base.folder
+    if workload.key.role is Role.OUTPUT:
+        variables[contract.OUTPUT_ENV] = contract.OUTPUT_MOUNT
     if workload.secret is not None:
         variables[contract.IDENTITY_ENV] = contract.IDENTITY_MOUNT
     return variables

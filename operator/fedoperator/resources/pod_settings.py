@@ -78,7 +78,7 @@ def copy_labels(training: Training) -> dict[str, str]:
 
 def resolve_workload(workload: Workload, defaults: PodDefaults) -> PodSettings:
     """The settings of a workload's pods."""
-    training, trainer = workload.training, workload.trainer
+    training, trainer = workload.training, workload.trainer or workload.merger
     runs_chart_image = trainer is None or trainer.image == training.status.recipes_image
     if workload.runs_custom_strategy or workload.checks_custom_strategy:
         secrets = training.spec.aggregation.image_pull_secrets

@@ -258,4 +258,6 @@ def _locate_resources(role: Role) -> str:
 
 def _resources_field(role: Role) -> str:
     """The field of the training's spec that sets the resources of pods with this role."""
+    if role is Role.OUTPUT:
+        return "output"
     return "trainer" if role.traits.runs_script else "aggregation"

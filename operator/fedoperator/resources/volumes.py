@@ -61,6 +61,14 @@ def _required_volumes(workload: Workload) -> tuple[list[Object], list[Object]]:
             volumes.append({"name": "ca", "secret": secret})
             mounts.append({"name": "ca", "mountPath": contract.FETCH_CA_MOUNT, "readOnly": True})
         return volumes, mounts
+    if isinstance(workload.task, contract.OutputTask):
+        exchange(workload.task.model.path, read_only=True)
+        volumes.append(
+            {"name": "output", "persistentVolumeClaim": {"claimName": workload.task.claim}}
+        )
+        mounts.append({"name": "output", "mountPath": contract.OUTPUT_MOUNT})
+        _add_base_model(workload, volumes, mounts)
+        return volumes, mounts
     if workload.trainer is None:
         exchange("", read_only=False)
         if role is Role.INIT:
@@ -83,6 +91,19 @@ def _required_volumes(workload: Workload) -> tuple[list[Object], list[Object]]:
     return volumes, mounts
 
 
+def _add_base_model(workload: Workload, volumes: list[Object], mounts: list[Object]) -> None:
+    mount: Object = {"name": "base", "mountPath": contract.BASE_MOUNT, "readOnly": True}
+    if (base := workload.base) is not None:
+        claim = {"claimName": base.claim_name, "readOnly": True}
+        volumes.append({"name": "base", "persistentVolumeClaim": claim})
+        # Mount the whole claim if possible, because the folder may have links to other folders.
+        if workload.trainer is None and base.claim_name in workload.training.spec.private_claims:
+            mount |= {"mountPath": base.folder, "subPath": base.path}
+        mounts.append(mount)
+    elif workload.fetched is not None:
+        mounts.append(mount | {"name": "exchange", "subPath": workload.base_path})
+
+
 def _add_participant_volumes(
     workload: Workload, volumes: list[Object], mounts: list[Object]
 ) -> None:
@@ -93,13 +114,7 @@ def _add_participant_volumes(
         volumes.append({"name": "data", "persistentVolumeClaim": claim})
         part = {"subPath": data.folder} if data.folder else {}
         mounts.append({"name": "data", "mountPath": data.mount_path, "readOnly": True, **part})
-    if workload.base is not None:
-        claim = {"claimName": workload.base.claim_name, "readOnly": True}
-        volumes.append({"name": "base", "persistentVolumeClaim": claim})
-        mounts.append({"name": "base", "mountPath": contract.BASE_MOUNT, "readOnly": True})
-    elif workload.fetched is not None:
-        fetched = {"name": "exchange", "subPath": workload.base_path, "readOnly": True}
-        mounts.append({**fetched, "mountPath": contract.BASE_MOUNT})
+    _add_base_model(workload, volumes, mounts)
     if workload.secret is not None:
         secret = {"secretName": workload.secret}
         volumes.append({"name": "identity", "secret": secret})

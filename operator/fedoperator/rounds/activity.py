@@ -58,7 +58,7 @@ def build(
     current = rounds[-1]
     seconds = expected_end.average_rounds(status.activity, rounds)
     round_end = end = None
-    if status.phase != "Blocked":
+    if status.phase != "Blocked" and status.output is None:
         round_end = expected_end.expect_round_end(training.spec, rounds, tasks, seconds, now)
     if round_end is not None:
         end = expected_end.expect_last_end(training.spec, current, seconds, round_end)

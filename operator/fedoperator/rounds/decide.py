@@ -22,6 +22,7 @@ from fedoperator.rounds import (
     job_results,
     kept_failures,
     model_fetch,
+    output,
     personalization,
     phases,
     privacy_budget,
@@ -68,12 +69,14 @@ def decide(
     if training.status.terminal:
         return _plan_finished(context, observed)
 
-    before = {rnd.spec.round: rnd for rnd in stored}
-    rounds = _sync_rounds(context, before)
-    context = replace(context, prepared=exchange_setup.is_done(context, rounds.values()))
-    rounds = _advance_rounds(context, rounds)
-    rounds = _request_preparation(context, rounds)
-    status, rounds = _compute_status(context, rounds)
+    before: Rounds = {rnd.spec.round: rnd for rnd in stored}
+    status, rounds = training.status, before
+    if status.output is None:
+        status, rounds = _continue_training(context, before)
+    if status.phase == "Succeeded" and training.spec.output is not None:
+        status = output.begin(context, status)
+    if status.output is not None:
+        status, rounds = _continue_output(context, status, rounds)
     rounds = _finalize_rounds(context, status, before, rounds)
 
     plan = _plan_workloads(context, status, observed, rounds)
@@ -90,6 +93,22 @@ def _plan_finished(context: Context, observed: Observed) -> Plan:
     status = training_status.observe_edit(training.status, training.generation)
     event = events.build_late_edit_event(training.name, status)
     return replace(plan, status=status, events=(event,))
+
+
+def _continue_training(context: Context, stored: Rounds) -> tuple[TrainingStatus, Rounds]:
+    rounds = _sync_rounds(context, stored)
+    context = replace(context, prepared=exchange_setup.is_done(context, rounds.values()))
+    rounds = _advance_rounds(context, rounds)
+    rounds = _request_preparation(context, rounds)
+    return _compute_status(context, rounds)
+
+
+def _continue_output(
+    context: Context, status: TrainingStatus, rounds: Rounds
+) -> tuple[TrainingStatus, Rounds]:
+    last = rounds.get(status.round) or phases.create_missing_round(context, None)
+    last = output.advance(context, last)
+    return output.build_status(context, status, last), {**rounds, status.round: last}
 
 
 def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
@@ -163,6 +182,9 @@ def _plan_workloads(
     context = replace(context, training=context.training.replace(status=status).with_pins())
     if status.terminal:
         return _plan_shutdown(context, observed)
+    if status.output is not None:
+        return _plan_output(context, observed, rounds[status.round])
+    context = replace(context, prepared=exchange_setup.is_done(context, rounds.values()))
     # The next reconciliation reads only the last two rounds, so earlier tasks get no pods.
     latest = {number: rounds[number] for number in sorted(rounds)[-2:]}
     live = {
@@ -230,10 +252,33 @@ def _jobs_to_delete(
             yield job
 
 
+def _plan_output(context: Context, observed: Observed, last: FederatedRound) -> Plan:
+    """Stop all pods as after the end of the training, except for that of the output's task."""
+    task, plan = last.status.output, _plan_shutdown(context, observed)
+    assert task is not None, "without its task, the output would have ended"
+    key = AttemptKey(Role.OUTPUT, last.spec.round, "", task.attempt)
+    delete = [job for job in plan.delete if job.key != key or not task.is_live]
+    for job in observed.workloads:
+        is_old = job.key.role is Role.OUTPUT and task.attempt - job.key.attempt > KEPT_ATTEMPTS
+        if is_old and job.finished and not job.deleting:
+            delete.append(job)
+    create = None
+    if task.is_live and key not in context.workloads:
+        create = build_workload(context.training, last, Role.OUTPUT, task)
+    moments = [plan.wake_at, _next_wake_up(context, {last.spec.round: last}, None)]
+    return replace(
+        plan,
+        create=(create,) if create else (),
+        delete=tuple(delete),
+        wake_at=min(filter(None, moments), default=None),
+    )
+
+
 def _plan_shutdown(context: Context, observed: Observed) -> Plan:
     """The plan after the end of the training: idle resident pods have time to end their scripts."""
     spec, status = context.spec, context.training.status
-    until = (status.finished_at or context.now) + resident_pods.SHUTDOWN_GRACE
+    ended_at = status.output.started_at if status.output else status.finished_at
+    until = (ended_at or context.now) + resident_pods.SHUTDOWN_GRACE
     left = [job for job in observed.workloads if not job.finished and not job.deleting]
     residents = context.resident_jobs
     if observed.reports_since is None:

@@ -67,7 +67,7 @@ def build_events(
         found.append(Event(reason="Unblocked", message=f"no longer blocked by {before.reason}"))
     if before.phase == "Suspended" and after.phase != "Suspended":
         found.append(Event(reason="Resumed", message=f"resuming round {after.round}"))
-    if after.phase != before.phase and after.phase in ("Suspended", "Succeeded"):
+    if after.phase != before.phase and after.phase in ("Suspended", "Exporting", "Succeeded"):
         found.append(Event(reason=after.phase, message=after.message))
     return tuple(found)
 

@@ -42,7 +42,7 @@ def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Update a round's tasks from the state and the result of their Jobs."""
 
     def update(role: Role, task: TaskStatus) -> TaskStatus:
-        updated = _update_task(context, role, number, task)
+        updated = update_task(context, role, number, task)
         return deadline.account_for_outage(context, rnd, role, task, updated)
 
     number = rnd.spec.round
@@ -73,7 +73,8 @@ def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) ->
     return task if problem is None else _mark_waiting(_restart_deadline(task), problem)
 
 
-def _update_task(context: Context, role: Role, number: int, task: TaskStatus) -> TaskStatus:
+def update_task(context: Context, role: Role, number: int, task: TaskStatus) -> TaskStatus:
+    """Update one task of the round `number` from the state and the result of its Job."""
     if task.state not in ("Invited", "Running", "Suspended"):
         return task
     retries = context.spec.retries
@@ -106,7 +107,9 @@ def _update_task(context: Context, role: Role, number: int, task: TaskStatus) ->
             problem = _add_network_hint(context.training, problem)
             problem = _name_scratch_claim(context.training, task.name, problem)
         problem = initial_model.add_import_hint(context.spec, problem)
-        if context.spec.recipe is not None:
+        if role is Role.OUTPUT:
+            problem = old_image.explain_merge_failure(context.spec, problem)
+        elif context.spec.recipe is not None:
             problem = old_image.explain_failure(problem) or problem
         return retry.record_failure(task, role, failure, problem, retries, context.now)
     if task.state == "Suspended":

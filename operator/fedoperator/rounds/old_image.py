@@ -1,5 +1,6 @@
-"""Recognizes the failure of a recipe whose image is too old for one of its settings."""
+"""Recognizes the failure of a task whose image is too old for one of the settings."""
 
+from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.observed import Problem
 from fedtrain.contract import RECIPE_OPTIONS, name_field
 
@@ -15,3 +16,15 @@ def explain_failure(problem: Problem) -> Problem | None:
         return None
     message = f"fedtrain is too old for {', '.join(fields)}; upgrade the image or the package"
     return Problem(reason=problem.reason, message=message)
+
+
+def explain_merge_failure(spec: TrainingSpec, problem: Problem) -> Problem:
+    """Add a likely cause if the output's container failed without a word, as Python does in an
+    image that lacks the program."""
+    if problem.reason != "Error" or spec.output is None or not spec.output.merge:
+        return problem
+    hint = (
+        "if its log says that fedtrain.output is missing, the trainer's image is older than 0.5.0, "
+        "so suspend the training and change the image, or remove output.merge"
+    )
+    return Problem(reason=problem.reason, message=f"{problem.message}; {hint}")

@@ -231,11 +231,12 @@ def _summarize(training: Training, rnd: FederatedRound) -> FederatedRound:
 
 
 def drop_unfinished(training: Training, rnd: FederatedRound) -> FederatedRound:
-    """Drop all unfinished tasks of a round after the end of the training."""
+    """Drop all unfinished tasks of a round once the rounds have ended, except for the output."""
 
-    def drop(_: Role, task: TaskStatus) -> TaskStatus:
-        over = (quorum.TRAINING_OVER, "the training is over")
-        return task.with_state("Dropped", *over) if task.is_open else task
+    def drop(role: Role, task: TaskStatus) -> TaskStatus:
+        if not task.is_open or role is Role.OUTPUT:
+            return task
+        return task.with_state("Dropped", quorum.TRAINING_OVER, "the training is over")
 
     rnd = rnd.with_status(evaluating_since=None, personalizing_since=None, alone_since=None)
     rnd = rnd.replace(status=scoring.give_up(rnd.status.map_tasks(drop)))

@@ -71,7 +71,7 @@ _ROLE_PREFIX = {
     Role.ALONE: "baseline Alone (remove it from spec.evaluation.baselines to finish without it): ",
 }
 _NO_PROBLEM = Problem(reason="", message="")
-_SUSPENDED = Problem(
+SUSPENDED = Problem(
     reason="Suspended",
     message="to resume the same round, run `fedtrain resume`, or unset spec.suspend if you set it",
 )
@@ -88,7 +88,6 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     names = {p.name for p in spec.participants}
     out = {n: until for n, until in quarantine.list_excluded(current).items() if n in names}
     update: dict[str, object] = {
-        "observed_generation": training.generation,
         "round": max(old.round, current.spec.round),
         "started_at": old.started_at or now,
         "base": model_fetch.find_base(training, rounds.values()),
@@ -105,17 +104,26 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     phase, problem = _determine_phase(context, rounds)
     if phase == "Succeeded" and not spec.only_evaluates:
         problem = contributions.qualify(problem, contributions.describe_absent(spec, current))
-    return new.replace(
-        phase=phase,
-        reason=problem.reason[:80],
-        message=problem.message[:2048],
+    return set_phase(context, new, phase, problem).replace(
         progress=f"{new.published_rounds}/{spec.rounds}",
         reported=_format_reported(training, current, phase),
         score=format_score(training, new.metrics),
         epsilon=privacy_budget.format_spent(spec, current) or old.epsilon,
         guarantee=guarantee_status.build(context, rounds.values()),
-        finished_at=now if phase in ("Succeeded", "Failed") else None,
-        conditions=_build_conditions(training, phase, problem, now),
+    )
+
+
+def set_phase(
+    context: Context, status: TrainingStatus, phase: Phase, problem: Problem
+) -> TrainingStatus:
+    """The status in this phase, with its conditions, as of the current spec."""
+    return status.replace(
+        observed_generation=context.training.generation,
+        phase=phase,
+        reason=problem.reason[:80],
+        message=problem.message[:2048],
+        finished_at=context.now if phase in ("Succeeded", "Failed") else None,
+        conditions=_build_conditions(context.training, phase, problem, context.now),
     )
 
 
@@ -276,7 +284,7 @@ def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     is_aggregating = current.status.phase == "Aggregating" and aggregating and aggregating.is_live
     away = secagg.find_missing_holders(spec, current.status)
     if spec.suspend and not is_aggregating:
-        return "Suspended", _SUSPENDED
+        return "Suspended", SUSPENDED
     if away is not None:
         return "Blocked", away
     refusal = abandonment.find_blocker(training, rounds)
@@ -333,7 +341,7 @@ def _phase_without_budget(context: Context, rounds: Rounds) -> tuple[Phase, Prob
         missing = baselines.describe_missing(baselines.compare(training, rounds))
         return "Succeeded" if newest else "Failed", replace(end, message=end.message + missing)
     if training.spec.suspend:
-        return "Suspended", _SUSPENDED
+        return "Suspended", SUSPENDED
     problem, blocked = _find_blocker(context, before)
     return "Blocked" if blocked else "Personalizing" if is_tuning else "Evaluating", problem
 
@@ -368,7 +376,7 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
         for role, task in rnd.status.tasks():
             key = AttemptKey(role, rnd.spec.round, task.name, task.attempt)
             waits = task.state == "Invited" and key not in context.workloads
-            if role is not Role.PREPARE:
+            if role not in (Role.PREPARE, Role.OUTPUT):
                 task = prepare if prepare is not None and waits else task
                 groups.setdefault(role, []).append(_recall_failure(training, role, task))
     idle = not any(task.is_open for tasks in groups.values() for task in tasks)
@@ -413,6 +421,14 @@ def _find_stuck_preparation(training: Training, rounds: Rounds) -> TaskStatus | 
     found = (rnd.status.prepare for rnd in rounds.values())
     tasks = (_recall_failure(training, Role.PREPARE, task) for task in found if task is not None)
     return next((task for task in tasks if _is_stuck(Role.PREPARE, task)), None)
+
+
+def find_obstacle(training: Training, role: Role, task: TaskStatus) -> Problem | None:
+    """Why a task cannot start, cannot end or keeps failing, if that is so."""
+    task = _recall_failure(training, role, task)
+    if not _is_stuck(role, task):
+        return None
+    return Problem(reason=task.reason, message=_describe_task(task))
 
 
 def is_trying_again(status: RoundStatus) -> bool:

@@ -20,9 +20,10 @@ from fedoperator.api.round import (
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.trainer import Resources, TrainerFields, Volume, processes_per_node
 from fedoperator.api.training import Data, Scratch, Training, TrainingSpec
-from fedoperator.rounds import baseline_alone, continuation, privacy_unit
+from fedoperator.rounds import baseline_alone, card_facts, continuation, privacy_unit
 from fedoperator.rounds.observed import AttemptKey
 from fedoperator.rounds.privacy_budget import task_budget
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedtrain import contract
 from fedtrain.contract import ModelRef, Role, Task
 
@@ -114,9 +115,30 @@ class Workload:
 
     @property
     def fetched(self) -> FetchedModel | None:
-        """The base model from the hub, if the training has one and the pods run its script."""
-        runs_script = self.trainer is not None and self.key.role is not Role.OPEN
-        return self.training.status.base if runs_script else None
+        """The base model from the hub, if the training has one and the pods need it."""
+        if self.key.role is Role.OUTPUT:
+            needs_base = self.training.spec.output_needs_base
+        else:
+            needs_base = self.trainer is not None and self.key.role is not Role.OPEN
+        return self.training.status.base if needs_base else None
+
+    @property
+    def merger(self) -> TrainerFields | None:
+        """The trainer's image and how to pull it, if the pod needs torch to merge an adapter."""
+        spec = self.training.spec
+        if not isinstance(self.task, contract.OutputTask) or not self.task.merge:
+            return None
+        trainer = spec.trainer if spec.trainer.image else spec.trainer_for(spec.participants[0])
+        return TrainerFields(
+            image=trainer.image,
+            image_pull_policy=trainer.image_pull_policy,
+            image_pull_secrets=trainer.image_pull_secrets,
+        )
+
+    @property
+    def program(self) -> str:
+        """The module that a pod without a trainer runs."""
+        return "fedtrain.output" if self.key.role is Role.OUTPUT else "fedtrain.aggregation"
 
     @property
     def base_path(self) -> str:
@@ -147,6 +169,8 @@ def build_workload(
 ) -> Workload | None:
     """The workload of a task, or None if the task's participant was removed from the spec."""
     key = AttemptKey(role, rnd.spec.round, status.name, status.attempt)
+    if role is Role.OUTPUT:
+        return _build_output(training, key)
     if (task := _build_own_task(training, rnd, role, status)) is not None:
         return Workload(training=training, key=key, task=task)
     participant = training.spec.party(status.name)
@@ -166,6 +190,27 @@ def build_workload(
     # A site checks every task's script and resources against the consent, and would ask its owner
     # twice if they differed between tasks.
     return _shrink_initialization(restrict_workload(found)) if found.site is None else found
+
+
+def _build_output(training: Training, key: AttemptKey) -> Workload | None:
+    output, model = training.spec.output, training.status.global_model
+    if output is None or model is None or training.status.output is None:
+        return None  # after a crash, an edit has let the rounds continue
+    settings = RecipeSettings.from_training(training)
+    task = contract.OutputTask(
+        training=training.name,
+        uid=training.uid,
+        round=key.round,
+        attempt=key.attempt,
+        model=ModelRef(path=model.folder, digest=model.digest),
+        claim=output.claim_name,
+        path=training.output_path,
+        merge=output.merge,
+        dtype=output.dtype,
+        card=card_facts.collect(training.without_output(), model.round),
+        recipe=settings.to_dict() if settings else None,
+    )
+    return Workload(training=training, key=key, task=task, base=training.spec.output_base)
 
 
 def preview_workload(training: Training, participant: str) -> Workload:

@@ -64,7 +64,7 @@ class Executor:
         gateway: GatewayProcess | None = None,
     ) -> None:
         self._run_dir = run_dir
-        self._machine = machine
+        self.machine = machine
         self._jobs = jobs or max(os.cpu_count() or 1, len(machine.gpus))
         self._gateway = gateway
         self._queued: dict[str, QueuedWorkload] = {}
@@ -125,14 +125,14 @@ class Executor:
             resident=workload.resident,
         )
         if self._gateway is None or workload.site is None:
-            self._enqueue(child, workload, machine or self._machine)
+            self._enqueue(child, workload, machine or self.machine)
         else:
             site_offers.write_offer(child, workload, self._run_dir)
             self._remote[name] = replace(child, at_site=True)
             self._gateway.notify()
 
     def _enqueue(self, child: WorkloadStatus, workload: Workload, machine: Machine) -> None:
-        name, available = workload.key.participant, len(self._machine.gpus)
+        name, available = workload.key.participant, len(self.machine.gpus)
         request = gpu_sharing.build_request(name, workload.trainer, available)
         if request.refusal:
             result = TaskResult.from_failure(Failure.DATA, "GPUsMissing", request.refusal)
@@ -180,7 +180,7 @@ class Executor:
             workload, request = queued.workload, queued.request
             owner = f"{workload.training.uid}/{workload.key.participant}"
             held = [running.grant for running in self._running.values()]
-            grant = gpu_sharing.choose_cards(request, owner, self._machine.gpus, held)
+            grant = gpu_sharing.choose_cards(request, owner, self.machine.gpus, held)
             if grant is None or (has_gpu_queue and request.count):
                 has_gpu_queue = True
                 continue
@@ -197,7 +197,7 @@ class Executor:
         `fedtrain run` needs all its resident processes at once, so they do not count. At a site
         they do, because they hold GPUs, but a key holder's opener needs none.
         """
-        counts_resident = not self._machine.runs_whole_training and child.key.role is not Role.OPEN
+        counts_resident = not self.machine.runs_whole_training and child.key.role is not Role.OPEN
         if child.resident and not counts_resident:
             return True
         busy = sum(
@@ -260,7 +260,7 @@ class Executor:
         self._running[child.name] = running
         try:
             for node, command in enumerate(queued.machine.build_commands(workload, child.uid)):
-                own = gpu_sharing.build_environment(queued.request, grant, self._machine.gpus, node)
+                own = gpu_sharing.build_environment(queued.request, grant, self.machine.gpus, node)
                 with_gpus = replace(command, environment=command.environment | own)
                 nodes.append(processes.start(with_gpus, self._marker(child.name)))
         except OSError as error:
@@ -273,7 +273,7 @@ class Executor:
         status_file.write(running.status, self._run_dir, [node.pid for node in nodes])
 
     def _connect_to_hub(self) -> None:
-        hub = self._machine.hub
+        hub = self.machine.hub
         if self._hub is not None:
             self._hub.close()
         self._hub = HubClient(("127.0.0.1", hub.port), hub.token, lambda: self.on_hub_report())
@@ -323,8 +323,8 @@ class Executor:
     ) -> None:
         """Record the workload's result from one node's exit code and termination message."""
         name = running.status.name
-        path = self._machine.message_path(name, node)
-        log = self._machine.log_paths(name, max(len(running.nodes), 1))[node]
+        path = self.machine.message_path(name, node)
+        log = self.machine.log_paths(name, max(len(running.nodes), 1))[node]
         child = status_file.finished_status(running.status, code, path, f"logs/{log.name}", message)
         status_file.write(child, self._run_dir)
         del self._running[name]

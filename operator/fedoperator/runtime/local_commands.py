@@ -71,7 +71,7 @@ class Machine:
         trainer = workload.trainer
         if trainer is None:
             workload = replace(workload, task=self._localize_task(workload))
-            arguments = [sys.executable, "-P", "-m", "fedtrain.aggregation"]
+            arguments = [sys.executable, "-P", "-m", workload.program]
             environment = inherited_env()
         else:
             command = [*(trainer.command or []), *(trainer.args or [])]
@@ -104,6 +104,8 @@ class Machine:
                 environment[contract.LEDGER_ENV] = str(self.folder.root / workload.ledger)
         self._set_data_env(workload, environment)
         environment |= self._base_model_env(workload)
+        if isinstance(workload.task, contract.OutputTask):
+            environment[contract.OUTPUT_ENV] = str(self.locate_output(workload.task.claim))
         if workload.secret is not None:
             environment[contract.IDENTITY_ENV] = str(self.secrets[workload.secret])
         runs_users_code = trainer is not None or workload.runs_custom_strategy
@@ -121,6 +123,10 @@ class Machine:
             )
             for node in range(workload.nodes)
         ]
+
+    def locate_output(self, claim: str) -> Path:
+        """The folder that stands for the claim of spec.output."""
+        return self.claims.get(claim, self.folder.output)
 
     def message_path(self, name: str, node: int) -> Path:
         """The file for the termination message of one node of a workload."""
@@ -192,7 +198,7 @@ class Machine:
     def _base_model_env(self, workload: Workload) -> dict[str, str]:
         """The variables that tell a script where its base model is, and where it came from."""
         copy, fetched = workload.base, workload.training.status.base
-        if fetched is not None and workload.trainer is not None:
+        if fetched is not None and (workload.trainer is not None or workload.fetched is not None):
             owner = None if copy is None else workload.key.participant
             return {
                 contract.BASE_ENV: str(self.base or self.folder.base(owner)),
@@ -309,7 +315,8 @@ def _model_claims(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
     if spec.model.imported_claim is not None:
         yield "model.claimName", spec.model.imported_claim
     shared = spec.model.base.claim_name if spec.model.base else None
-    if shared is not None and any(p.base is None for p in spec.parties):
+    copies = [*map(spec.base_for, spec.parties), spec.output_base]
+    if shared is not None and any(copy and copy.claim_name == shared for copy in copies):
         yield "model.base.claimName", shared
     for index, participant in enumerate(spec.participants):
         if participant.base is not None:

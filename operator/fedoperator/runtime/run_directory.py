@@ -76,6 +76,11 @@ class RunDir:
         path = Path(os.fsdecode(file.read_bytes())) if file.is_file() else None
         return path if path is not None and os.path.isdir(path) else None
 
+    @property
+    def output(self) -> Path:
+        """Takes the place of the claim in spec.output, unless --claim names a folder for it."""
+        return self.root / "output"
+
     def scratch(self, participant: str) -> Path:
         return self.root / "scratch" / participant
 

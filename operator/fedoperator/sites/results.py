@@ -12,18 +12,34 @@ import yaml
 from pydantic import Field
 
 from fedoperator.api.base import StatusModel
-from fedoperator.cards.model_card import Origin
-from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedoperator.verdicts import gain
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
+from fedtrain.contract import TrainingFacts
 
 FOLDER = "results"
 RECEIVED = "received"
 RESULT_FILE = "result.yaml"
 """No file of a model can have this ending, so the coordinator cannot supply this one."""
+
+
+class Origin(StatusModel):
+    """What a site stores about a model's training, for its card; see `TrainingFacts`."""
+
+    name: str
+    privacy: str | None = None
+    metrics: dict[str, float] = Field(default_factory=dict)
+    bases: dict[str, str] = Field(default_factory=dict)
+    hub: str | None = None
+    commit: str | None = None
+    system_prompt: str | None = None
+    settings: list[str] | None = None
+
+    def to_facts(self) -> TrainingFacts:
+        return TrainingFacts(**self.model_dump())
 
 
 class Figures(StatusModel):

@@ -17,10 +17,6 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedtrain import contract
 from fedtrain.privacy import shares, totals
 
-VOID = (
-    "The model as a whole has no guarantee, because an earlier training of it had no differential "
-    "privacy."
-)
 REHEARSED = (
     "This is a rehearsal with throwaway keys, so it shows what the noise costs, but its model has "
     "no privacy guarantee."
@@ -29,8 +25,6 @@ CONTINUED = (
     "Epsilon covers this training only. For a person who was also in the model's earlier "
     "trainings, the epsilons add up, provided that each of them had one."
 )
-VERSION = "fedtrain 0.4.0 or later"
-"""What every participant needs, because an earlier epsilon can be too low; see SECURITY.md."""
 UNCHECKED = "Your site cannot check whose keys the coordinator has, so ask the other participants."
 
 
@@ -88,7 +82,9 @@ class Guarantee:
         """A sentence or two for each thing that qualifies the epsilon."""
         if self.is_rehearsal:
             return [REHEARSED]
-        earlier = [VOID] if self.is_void else [CONTINUED] if self.is_continued else []
+        earlier = (
+            [contract.GUARANTEE_VOID] if self.is_void else [CONTINUED] if self.is_continued else []
+        )
         if self.against_coordinator is None:
             return earlier
         return [*earlier, f"For a person at a site, {self._describe_hosting()}."]
@@ -231,11 +227,3 @@ def describe_record(training: Training) -> str:
     budget = spec.budget.to_dict() if spec.budget else None
     stated = contract.describe_budget(budget, shares_noise=spec.shares_noise)
     return judge_training(training).qualify_record(stated)
-
-
-def explain_overlap(*, shares_noise: bool) -> str:
-    """What a budget means for a person whose records are at several participants."""
-    start = "A person with records at several participants is protected less:"
-    if shares_noise:
-        return f"{start} at two, their epsilon can be twice as large or more."
-    return f"{start} their epsilons add up."

@@ -3,8 +3,9 @@
 import pytest
 import torch
 
-from fedoperator.cards import recipe_file
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedtrain import export
+from fedtrain.cards import recipe_file
 from fedtrain.contract import TASK_ENV
 from fedtrain.recipes.prediction import program
 from fedtrain.recipes.prediction.predictors import Predictor
@@ -26,8 +27,8 @@ def publish(site, *words):
         site.begin(*words)
     model, site.out = site.exchange.root / site.exchange.model.path, site.base.with_name("export")
     export.export(model, site.out, base=str(site.base))
-    settings = recipe_file.RecipeSettings.select(site.words, {"maxLength": 1024})
-    recipe_file.write_settings(model, site.out, settings)
+    settings = RecipeSettings.select(site.words, {"maxLength": 1024})
+    recipe_file.write_settings(model, site.out, settings.to_dict())
 
 
 @pytest.fixture

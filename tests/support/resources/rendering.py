@@ -15,12 +15,13 @@ from fedoperator.api.round import (
     ScoringStatus,
     TaskStatus,
 )
-from fedoperator.api.status import EarlierTraining
+from fedoperator.api.status import EarlierTraining, OutputStatus
 from fedoperator.api.training import Training
 from fedoperator.resources import jobs
 from fedoperator.rounds import resident_pods
 from fedoperator.rounds.workloads import Workload, build_workload
 from fedtrain.contract import Role
+from tests.support.rounds.simulator import START
 
 Object = dict[str, Any]
 MODEL = GlobalModel(round=2, path="digits-1a2b3c4d/global/2/1/model.safetensors", digest="sha256:0")
@@ -55,6 +56,11 @@ def workloads(training: Training, parties: int | None = None) -> Iterator[Worklo
     record = FederatedRound(name=f"{training.name}-00003", spec=spec, status=status)
     for role in Role:
         if role is Role.FETCH and training.spec.model.hub is None:
+            continue
+        if role is Role.OUTPUT:
+            if training.spec.output is not None:
+                begun = training.status.replace(output=OutputStatus(started_at=START))
+                yield build_workload(training.replace(status=begun), record, role, TaskStatus())
             continue
         own = role in (Role.PREPARE, Role.FETCH, Role.GATHER, Role.AGGREGATE, Role.SCORE)
         for name in [""] if own else names[:parties]:

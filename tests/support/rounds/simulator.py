@@ -345,7 +345,7 @@ class SimulatedCluster:
             record = self.rounds[f"digits-{identity.round:05d}"]
             candidates = [(c.name, c.attempt) for c in record.status.candidates]
             return {"digest": _digest(candidates), "verdicts": "." * len(candidates), "reasons": {}}
-        if identity.role is Role.PREPARE:
+        if identity.role in (Role.PREPARE, Role.OUTPUT):
             return {}
         if identity.role is Role.FETCH:
             return {"digest": _digest(identity), "commit": f"{identity.attempt:040d}"}

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from benchmarks.harness.coordinator import receipt_of
-from fedoperator.cards.model_card import Origin
 from fedoperator.cli.commands.site.page.reader import FolderReader
 from fedoperator.cli.main import main
 from fedoperator.common.yaml_text import dump_yaml
@@ -18,6 +17,7 @@ from fedoperator.report.owner import page
 from fedoperator.sites import results
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.results.history import Entry, History, Measurements
+from fedoperator.sites.results import Origin
 from tests.support.sites.audit_logs import Site
 from tests.support.sites.ledger_site import LedgerSite
 from tests.support.sites.offers import NOW

@@ -37,6 +37,7 @@ from fedtrain.contract import (
     PrepareTask,
     Role,
     ScoreTask,
+    Task,
     decode_task,
 )
 from fedtrain.errors import ContractError, FedtrainError, is_disk_full
@@ -62,6 +63,16 @@ def main() -> int:
         print(LogMark(first.role, first.round, first.attempt).format(), file=sys.stderr, flush=True)
         load_kernel()  # once, instead of in the child process of every aggregation
         code, message = _catch_errors(lambda: server.run_hub(os.environ, message, try_task))
+    return _report_exit(code, message)
+
+
+def run_to_exit(act: Callable[[], Message]) -> int:
+    """Do the same for another program's task, which ends with its pod."""
+    signal.signal(signal.SIGTERM, _terminate)
+    return _report_exit(*_catch_errors(act))
+
+
+def _report_exit(code: Exit, message: Message) -> int:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     log(f"{message.reason}{': ' if message.message else ''}{message.message} (exit {int(code)})")
     _write_termination_message(message)
@@ -92,16 +103,20 @@ def _catch_errors(act: Callable[[], Message]) -> tuple[Exit, Message]:
         return Exit.TRY_AGAIN, Message(reason=reason, message=str(error) or reason)
 
 
-def run_task(environment: Mapping[str, str]) -> Message:
-    """Run the task in FEDTRAIN_TASK. Raises FedtrainError, or OSError if a volume fails."""
+def read_task(environment: Mapping[str, str]) -> Task:
+    """The task in FEDTRAIN_TASK. Raises ContractError (BadTask)."""
     try:
-        task = decode_task(environment[TASK_ENV])
+        return decode_task(environment[TASK_ENV])
     except KeyError as error:
         message = f"cannot read the task: {error.args[0]} is missing"
         raise ContractError("BadTask", message) from None
     except ValueError as error:
         raise ContractError("BadTask", str(error)) from error
-    root = Path(environment.get(ROOT_ENV, MOUNT))
+
+
+def run_task(environment: Mapping[str, str]) -> Message:
+    """Run the task in FEDTRAIN_TASK. Raises FedtrainError, or OSError if a volume fails."""
+    task, root = read_task(environment), Path(environment.get(ROOT_ENV, MOUNT))
     match task:
         case PrepareTask():
             return prepare.prepare(task, root)

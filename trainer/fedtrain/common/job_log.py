@@ -7,10 +7,12 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from fedtrain.common.printable import escape_unprintable
+
 
 def log(line: str) -> None:
     """Print one line, escaped so that text from a participant cannot forge lines or raise."""
-    shown = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in line)
+    shown = escape_unprintable(line)
     print(shown.encode("ascii", "backslashreplace").decode(), flush=True)
 
 

@@ -33,6 +33,7 @@ from fedtrain.contract.strategies import *
 from fedtrain.contract.tasks import *
 from fedtrain.contract.text_counts import *
 from fedtrain.contract.text_encodings import *
+from fedtrain.contract.training_facts import *
 
 VERSION = "0.5.0"
 """Version of fedtrain; the operator and the trainer library are released together."""

@@ -32,6 +32,9 @@ BASE_LIST_ENV = "FEDTRAIN_BASE_LIST"
 BASE_REVISION_ENV = "FEDTRAIN_BASE_REVISION"
 """Commit of the base model on the Hugging Face Hub; set if `spec.model.base.hub` is set."""
 
+OUTPUT_ENV = "FEDTRAIN_OUTPUT"
+"""Folder of the claim in `spec.output`; only the Job that writes the final model has it."""
+
 DATA_CLAIM_ENV = "FEDTRAIN_DATA"
 """Folder of the participant's data claim, which `fedtrain.data_dir()` returns. Unset without a
 claim, and empty if `fedtrain run` has no `--claim` for it."""

@@ -26,6 +26,12 @@ FINE_TUNED_KEY = "fineTuned"
 """The only name in the `measured` of a model that one participant has fine-tuned, without noise."""
 SHARED_NOISE_CONDITION = "with shared noise, so it needs one honest key holder"
 """The words by which a statement about privacy is known to rely on shared noise."""
+GUARANTEE_VOID = (
+    "The model as a whole has no guarantee, because an earlier training of it had no differential "
+    "privacy."
+)
+GUARANTEE_VERSION = "fedtrain 0.4.0 or later"
+"""What every participant needs, because an earlier epsilon can be too low; see SECURITY.md."""
 WITHOUT_NOISE_KEY = "withoutNoise"
 """True in the result of a task that has copied a model which was once trained without noise."""
 
@@ -74,6 +80,14 @@ def describe_shared_noise(colluders: int | None = None) -> str:
     if colluders is not None:
         most = f"at most {colluders} colluding participant{'s' * (colluders > 1)}"
     return f"{SHARED_NOISE_CONDITION}, and {most}"
+
+
+def explain_overlap(*, shares_noise: bool) -> str:
+    """What a budget means for a person whose records are at several participants."""
+    start = "A person with records at several participants is protected less:"
+    if shares_noise:
+        return f"{start} at two, their epsilon can be twice as large or more."
+    return f"{start} their epsilons add up."
 
 
 def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:

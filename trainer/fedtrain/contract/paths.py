@@ -40,6 +40,9 @@ FETCH_CA_FILE = "ca.crt"
 IMPORT_MOUNT = "/model"
 """Folder where the pod that imports an initial model mounts the volume claim with that model."""
 
+OUTPUT_MOUNT = "/output"
+"""Folder where the Job of `spec.output` mounts the claim for the final model."""
+
 DEFAULT_MESSAGE_PATH = "/dev/termination-log"
 
 HEAD_CONFIG_FILE = "head_config.json"

@@ -21,6 +21,7 @@ class Role(enum.StrEnum):
     PERSONALIZE = "personalize"
     ALONE = "alone"
     SCORE = "score"
+    OUTPUT = "output"
 
     @property
     def traits(self) -> "RoleTraits":
@@ -30,7 +31,7 @@ class Role(enum.StrEnum):
 class Product(enum.Enum):
     """What a role publishes."""
 
-    FILES = "folders, or the base model"
+    FILES = "folders, the base model, or an export"
     MODEL = "a global model or a sum of updates, with a manifest"
     UPDATE = "a file as large as the model, with a receipt"
     METRICS = "no tensors, only metrics"
@@ -116,6 +117,7 @@ ROLE_TRAITS: Mapping[Role, RoleTraits] = {
         product=Product.METRICS, label=paths.ALONE_LABEL, trains=True, within_budget=True
     ),
     Role.SCORE: _coordinate(Product.METRICS, holds_round=False),
+    Role.OUTPUT: _coordinate(Product.FILES),
 }
 assert ROLE_TRAITS.keys() == set(Role), "every role needs a row in ROLE_TRAITS"
 

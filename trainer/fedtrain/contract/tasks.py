@@ -8,6 +8,7 @@ from typing import Any, NotRequired, TypedDict, get_args
 
 from fedtrain.contract.env import TASK_ENV
 from fedtrain.contract.roles import Role
+from fedtrain.contract.training_facts import TrainingFacts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -287,6 +288,32 @@ class ScoreTask:
     candidates: tuple[tuple[str, int], ...]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutputTask:
+    """A task to export the final model with its card, as `fedtrain export` does.
+
+    Attributes:
+        model: the global model to export.
+        claim, path: the name of the claim at FEDTRAIN_OUTPUT, and the folder to create there.
+        merge, dtype: whether to merge an adapter into its base model, and "fp32" or "bf16".
+        card: what the card says about the training.
+        recipe: how the recipe read its records, for `fedtrain predict`; None for a script.
+    """
+
+    role: Role = Role.OUTPUT
+    training: str
+    uid: str
+    round: int
+    attempt: int
+    model: ModelRef
+    claim: str
+    path: str
+    merge: bool
+    dtype: str
+    card: TrainingFacts
+    recipe: Mapping[str, Any] | None = None
+
+
 Task = (
     ParticipantTask
     | PrepareTask
@@ -295,6 +322,7 @@ Task = (
     | ContinueTask
     | AggregateTask
     | ScoreTask
+    | OutputTask
 )
 _KINDS: Mapping[str, type[Task]] = {kind.__name__: kind for kind in get_args(Task)}
 
@@ -347,6 +375,8 @@ def decode_task(text: str) -> Task:
         if name in document:
             document[name] = tuple(document[name])
     try:
+        if kind is OutputTask:
+            document["card"] = TrainingFacts(**document["card"])
         return kind(**document)
     except TypeError as error:
         raise ValueError(f"{TASK_ENV} does not fit this version of fedtrain: {error}") from error

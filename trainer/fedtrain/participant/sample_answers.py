@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic
+from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import ALONE_LABEL, ANSWERS_FOLDER, ParticipantTask, Role
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
@@ -63,4 +64,4 @@ def _format_sample(sample: Sample) -> Iterator[str]:
         half = _TEXT_LIMIT // 2
         shown = text if len(text) <= _TEXT_LIMIT else f"{text[:half]} ... {text[-half:]}"
         for line in shown.splitlines() or [""]:
-            yield f"{label:<8} | " + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in line)
+            yield f"{label:<8} | " + escape_unprintable(line)

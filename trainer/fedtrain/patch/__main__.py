@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fedtrain.common import limits
+from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import PATCH_THREADS, PatchExit
 from fedtrain.patch.errors import PatchError
 from fedtrain.patch.rebuild import rebuild_model
@@ -58,7 +59,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 def _print_line(text: str) -> None:
     """Print one line of limited length, whatever an untrusted file has put into `text`."""
-    shown = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text[:1000])
+    shown = escape_unprintable(text[:1000])
     print(shown, file=sys.stderr)
 
 

@@ -18,7 +18,14 @@ from fedoperator.api.pod_metadata import check_keys
 from fedoperator.api.recipe import Recipe
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import KIND, Participant, TrainingSpec
-from fedoperator.api.validation import cross_field, immutability, messages, metadata, shared_noise
+from fedoperator.api.validation import (
+    cross_field,
+    immutability,
+    messages,
+    metadata,
+    output,
+    shared_noise,
+)
 from fedoperator.api.validation.messages import Path, format_path, format_value
 
 PARAMETERS_LIMIT = 32 * 1024
@@ -358,6 +365,8 @@ def _check_own_name(spec: TrainingSpec, document: dict[str, Any]) -> Iterator[Fi
     claim = spec.exchange.claim_for(str(name))
     for field in cross_field.find_exchange_mounts(spec, str(name)):
         yield FieldProblem(f"spec.{field}", claim, cross_field.EXCHANGE_MOUNTED.format(claim))
+    for field, message in output.find_problems(spec, str(name)):
+        yield FieldProblem(field, None, message, operator_only=True)
 
 
 def _duplicate_mount_problem(field: str, path: str) -> FieldProblem:

@@ -5,12 +5,12 @@ import os
 import tempfile
 from pathlib import Path
 
-from fedoperator.cards import recipe_file
-from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.cli import parsing, sdk
 from fedoperator.cli.commands import export
 from fedoperator.common.errors import UsageError
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedoperator.sites import results
+from fedtrain.cards import recipe_file
 from fedtrain.common import installation
 from fedtrain.contract import MANIFEST_FILE, RECIPE_FILE, normalize_encoding
 
@@ -127,7 +127,9 @@ def _predict_with_global_model(model: export.Located, options: argparse.Namespac
     else:
         _refuse_participant(options)
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary:
-        recipe_file.write_settings(model.folder, Path(temporary), settings)
+        recipe_file.write_settings(
+            model.folder, Path(temporary), settings.to_dict() if settings else None
+        )
         named = f"--recipe-file={Path(temporary, RECIPE_FILE)}"
         return _predict(model.folder, options, model.base or options.base, named)
 

@@ -82,8 +82,8 @@ def add_parser(commands: parsing.Commands) -> None:
         action="append",
         default=[],
         help=(
-            "local directory to use for a PVC in spec.model or in a participant's data, base "
-            "or scratch; runs that share a scratch directory share its privacy ledger"
+            "local directory to use for a PVC in spec.model or spec.output, or in a participant's "
+            "data, base or scratch; runs that share a scratch directory share its privacy ledger"
         ),
     )
     parser.add_argument(

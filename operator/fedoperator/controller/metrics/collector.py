@@ -260,6 +260,9 @@ def _published_round_samples(rounds: Sequence[FederatedRound]) -> Iterator[Sampl
 def _participant_samples(rounds: Iterable[FederatedRound]) -> Iterator[Sample]:
     found: dict[tuple[str, tuple[str, ...]], float] = {}
     for rnd in rounds:
+        if any(p.weight is not None for p in rnd.status.participants):
+            # Whoever has no part in this round's mean must not keep its share of an earlier one.
+            found |= {key: 0.0 for key in found if key[0] == "weight"}
         for p in rnd.status.participants:
             found |= dict(_update_samples(p))
             found |= {("metric", (p.name, "train", m)): v for m, v in p.metrics.items()}

@@ -167,7 +167,7 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
         _NEWEST, "Duration of the participant's last training.", ("participant",)
     ),
     "participant_weight": MetricDefinition(
-        _NEWEST, "Share of the participant's last update in the mean.", ("participant",)
+        _NEWEST, "Share of the participant's update in the last mean, or 0.", ("participant",)
     ),
     "participant_metric": MetricDefinition(
         _NEWEST,

@@ -6,7 +6,7 @@ from fedoperator.common.formatting import join_names
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
 from fedoperator.verdicts import guarantee
-from fedtrain.contract import describe_shared_noise
+from fedtrain.contract import GUARANTEE_VERSION, describe_shared_noise
 
 
 def list_measures(training: Training) -> list[str]:
@@ -53,7 +53,7 @@ def _describe_budget(training: Training) -> Cell:
         limits += ", nor the evaluator's scores"
     if spec.fine_tune is not None:
         limits += ", nor the models that participants adapt for themselves"
-    condition = f"The guarantee needs {guarantee.VERSION} at every participant."
+    condition = f"The guarantee needs {GUARANTEE_VERSION} at every participant."
     if spec.shares_noise:
         condition += f" It is one {describe_shared_noise()}."
     return markup.join(

@@ -26,6 +26,7 @@ _ACTIVITIES = {
     "Aggregating": "The updates of round {round} are being combined into a new model.",
     "Evaluating": "The participants' results are being measured.",
     "Personalizing": "The participants are adapting the final model to their own data.",
+    "Exporting": "The final model is being written to its claim.",
     "Suspended": "The training is paused.",
     "Blocked": "The training cannot continue until somebody acts.",
     "Failed": "The training has failed.",

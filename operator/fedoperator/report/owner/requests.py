@@ -11,6 +11,7 @@ from fedoperator.report.owner import privacy, roster, terms
 from fedoperator.report.owner.values import Change, Request, Row, SitePage, Trial
 from fedoperator.report.widgets import Tone, paragraph
 from fedoperator.verdicts import guarantee
+from fedtrain.contract import explain_overlap
 
 _USUAL_DELTA = 1e-5
 _TRUST = "This relies on an honest program, because fedtrain cannot see all that a program does."
@@ -129,7 +130,7 @@ def _summarize_outputs(request: Request) -> Raw:
         if budget.delta > _USUAL_DELTA:
             scale += f" That bound {terms.explain_delta(budget.delta)}."
         caveats = guarantee.judge_request(allow, request.context).explain()
-        risk = " ".join([*(caveats or [scale]), guarantee.explain_overlap(shares_noise=is_shared)])
+        risk = " ".join([*(caveats or [scale]), explain_overlap(shares_noise=is_shared)])
     what += f" The records stay here{'' if request.is_recipe else ' if the program is honest'}."
     findings = terms.judge_request(allow, request.context)
     if _find_rows(request, "Network"):

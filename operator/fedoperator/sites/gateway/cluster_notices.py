@@ -26,7 +26,7 @@ from fedoperator.sites.gateway.notice_board import NoticeBoard
 MIN_LIST_INTERVAL = 1.0
 """Minimum seconds between two lists of the trainings, which can be large."""
 
-_STATUS_FIELDS = ("phase", "round", "base")
+_STATUS_FIELDS = ("phase", "round", "base", "output")
 _log = logging.getLogger(__name__)
 
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from fedtrain.common.printable import escape_unprintable
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
 
@@ -139,4 +140,4 @@ def _list_well_known(names: Collection[str]) -> list[str]:
 
 def quote_name(name: str) -> str:
     """Quote a name, and escape what a terminal would take for a command."""
-    return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in name) + '"'
+    return '"' + escape_unprintable(name) + '"'

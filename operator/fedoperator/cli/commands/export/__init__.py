@@ -1,6 +1,7 @@
 """`fedtrain export DIR OUT`: export a global model for Transformers and PEFT."""
 
 import argparse
+import json
 import os
 import sys
 import tempfile
@@ -11,17 +12,18 @@ from pathlib import Path
 import yaml
 
 from fedoperator.api.training import Training
-from fedoperator.cards import model_card, recipe_file
-from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.cli import base_download, model_download, parsing, sdk
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.rounds import card_facts
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import results
+from fedtrain.cards import model_card, recipe_file
 from fedtrain.common import installation
-from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE
+from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, TrainingFacts
 
 DESCRIPTION = """\
 Export a global model in Hugging Face format, ready for from_pretrained(OUT). OUT receives a
@@ -44,7 +46,7 @@ class Located:
     """
 
     folder: Path
-    origin: Training | model_card.Origin | None = None
+    origin: Training | results.Origin | None = None
     base: Path | None = None
     settings: RecipeSettings | None = None
     training: Training | None = None
@@ -166,7 +168,7 @@ def export_training(
 def _warn_if_unfinished(training: Training) -> None:
     """Say which model is the latest, if it is not the result of a successful training."""
     latest = training.status.global_model
-    if latest is not None and training.status.phase != "Succeeded":
+    if latest is not None and training.without_output().status.phase != "Succeeded":
         which = f"the model of round {latest.round}" if latest.round else "its initial model"
         state = "has failed" if training.status.phase == "Failed" else "has not finished"
         print(escape.line(f"warning: {training.name} {state}, so this is {which}"), file=sys.stderr)
@@ -227,11 +229,19 @@ def export(model: Located, options: argparse.Namespace) -> int:
     code = sdk.run(program, str(model.folder), str(options.out), "--dtype", options.dtype, *named)
     if code == 0:
         try:
-            recipe_file.write_settings(model.folder, options.out, model.settings)
-            model_card.write_card(model.folder, options.out, model.origin, options.base)
+            settings = model.settings.to_dict() if model.settings else None
+            recipe_file.write_settings(model.folder, options.out, settings)
+            model_card.write_card(model.folder, options.out, _collect_facts(model), options.base)
         except OSError as error:
             raise UsageError(f"cannot write the model card: {error}") from error
     return code
+
+
+def _collect_facts(model: Located) -> TrainingFacts | None:
+    if not isinstance(model.origin, Training):
+        return model.origin.to_facts() if model.origin else None
+    manifest = json.loads((model.folder / MANIFEST_FILE).read_text(encoding="utf-8"))
+    return card_facts.collect(model.origin, manifest["round"])
 
 
 def model_folder(given: Path) -> Path:

@@ -10,7 +10,7 @@ from fedoperator.cli.commands.init.document import Choices, count_records
 from fedoperator.common.formatting import align_columns, join_first, pluralize
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
-from fedtrain.contract import splitting
+from fedtrain.contract import explain_overlap, splitting
 from fedtrain.contract.splitting import Preview, SplitResult
 
 RARE = 10
@@ -35,7 +35,7 @@ def describe(
             "stays at its branch, and each person on one side of the test split."
         )
         if result.roster:
-            yield guarantee.explain_overlap(shares_noise=True)
+            yield explain_overlap(shares_noise=True)
     yield from _describe_labels(result)
     language = "English" if result.is_english else "not clearly English"
     why = "" if choices.is_model_given else f", because the text is {language} (--model changes it)"

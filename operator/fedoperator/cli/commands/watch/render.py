@@ -15,7 +15,7 @@ from fedoperator.verdicts import guarantee
 
 _MAX_EARLIER_ROUNDS = 10
 """Maximum number of earlier rounds that `fedtrain watch` prints when it starts."""
-_ROUTINE_PHASES = frozenset({"Training", "Aggregating", "Evaluating", "Personalizing"})
+_ROUTINE_PHASES = frozenset({"Training", "Aggregating", "Evaluating", "Personalizing", "Exporting"})
 """Phases that every round goes through, for which `fedtrain watch` prints no line."""
 
 

@@ -25,7 +25,7 @@ from fedoperator.sites.agent.network import wording
 from fedoperator.sites.consent_check import Consent
 from fedoperator.sites.recipe_command import RecipeCommand
 from fedoperator.verdicts import guarantee
-from fedtrain.contract import DATA_ENV
+from fedtrain.contract import DATA_ENV, explain_overlap
 
 _MAX_SCRIPTS = 8
 _NOT_IN_TRIALS = ("Tasks", "Sends", "Training", "Rounds", "Scratch", "Updates", "Expires")
@@ -311,7 +311,7 @@ def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) 
         for sentence in guarantee.judge_request(allow, context).explain():
             yield "Caveat", sentence
         if not allow.only_evaluates:
-            yield "", guarantee.explain_overlap(shares_noise=allow.shared_noise is not None)
+            yield "", explain_overlap(shares_noise=allow.shared_noise is not None)
         gap = "Epsilon does not cover how long a task takes or whether it is killed."
         has_base = allow.base or give.base or give.base_folder or RecipeCommand.parse(allow)
         crafted = " A crafted base model can make both depend on one record."

@@ -8,10 +8,10 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from fedoperator.cards import model_card, recipe_file
 from fedoperator.sites.agent import nofollow
 from fedoperator.sites.results import StoredResult
 from fedtrain import contract
+from fedtrain.cards import model_card, recipe_file
 
 SUFFIX = ".adapted"
 
@@ -42,8 +42,9 @@ def store(
     if (copy / contract.MANIFEST_FILE).exists():
         export(copy, out)
         (out / model_card.FILE).unlink(missing_ok=True)
-        recipe_file.write_settings(copy, out, result.recipe)
-        model_card.write_card(copy, out, result.origin.replace(privacy=contract.NO_PRIVACY), None)
+        recipe_file.write_settings(copy, out, result.recipe.to_dict() if result.recipe else None)
+        origin = result.origin.replace(privacy=contract.NO_PRIVACY)
+        model_card.write_card(copy, out, origin.to_facts(), None)
     else:
         card = _TENSORS_CARD.format(model_card.FINE_TUNED_NOTE)
         (copy / model_card.FILE).write_text(card, encoding="utf-8")

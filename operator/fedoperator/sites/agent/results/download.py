@@ -13,7 +13,6 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.cards import model_card, recipe_file
 from fedoperator.common import files
 from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import dump_yaml
@@ -25,7 +24,9 @@ from fedoperator.sites.agent.models import download, patches, programs
 from fedoperator.sites.agent.results import adapted, figures, spending
 from fedoperator.sites.agent.results.history import Entry
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.results import Origin
 from fedtrain import contract
+from fedtrain.cards import model_card, recipe_file
 
 _EXPORT_PREFIX = "export-"
 _MANIFEST_LIMIT = 2**25
@@ -183,8 +184,10 @@ class ResultDownload:
         out = self._staging / f"{prefix}{secrets.token_hex(4)}"
         self._convert(client, self._received, out)
         result, base = self._describe(), self._find_local_base()
-        recipe_file.write_settings(self._received, out, result.recipe)
-        model_card.write_card(self._received, out, result.origin, None)
+        recipe_file.write_settings(
+            self._received, out, result.recipe.to_dict() if result.recipe else None
+        )
+        model_card.write_card(self._received, out, result.origin.to_facts(), None)
         with (out / model_card.FILE).open("a", encoding="utf-8") as card:
             card.write(figures.render_section(self.entry, result.figures, result.criterion))
             if base is not None and self._is_adapter:
@@ -220,7 +223,7 @@ class ResultDownload:
 
     def _describe(self) -> results.StoredResult:
         entry, notice = self.entry, self.notice
-        origin = model_card.Origin(
+        origin = Origin(
             name=entry.name,
             privacy=spending.describe(
                 self.folder.root, self.site, self.uid, entry.privacy, entry.exposure

@@ -14,9 +14,8 @@ from fedoperator.api.baseline_status import COLUMNS
 from fedoperator.api.consent import SiteSettings
 from fedoperator.api.recipe import build_command
 from fedoperator.api.recipe_command import RecipeCommand
-from fedoperator.cards import model_card
-from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.protocol.offers import Offer
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import base_models
@@ -28,7 +27,8 @@ from fedoperator.verdicts import gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
-from fedtrain.contract import ParticipantTask, RecordCounts, Role
+from fedtrain.cards import model_card
+from fedtrain.contract import ParticipantTask, RecordCounts, Role, describe_budget
 
 _KEPT_EVALUATIONS = 4
 """Evaluations overlap later rounds, so the final model's need not be the last to finish."""
@@ -48,7 +48,7 @@ def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) ->
         measured = _add_metrics(measured, folder, offer, given, entry.notes.get(offer.id, ""))
     entry = entry.replace(participants={**entry.participants, task.participant: measured})
     if task.role in (Role.TRAIN, Role.EVALUATE):
-        entry = entry.replace(privacy=model_card.describe_budget(task.budget))
+        entry = entry.replace(privacy=describe_budget(task.budget))
         if command := RecipeCommand.parse(offer.trainer):
             arguments = command.with_answers(given).arguments
             entry = entry.replace(recipe=RecipeSettings.select(arguments, task.parameters))

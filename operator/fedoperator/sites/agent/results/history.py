@@ -8,8 +8,8 @@ from pydantic import Field
 
 from fedoperator.api.base import StatusModel
 from fedoperator.api.guarantee import Exposure
-from fedoperator.cards.recipe_file import RecipeSettings
 from fedoperator.common.files import write_atomic
+from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedtrain.contract import RecordCounts
 
 FOLDER = "trainings"

@@ -6,10 +6,10 @@ from dataclasses import fields
 from pathlib import Path
 
 from fedoperator.api.guarantee import Exposure
-from fedoperator.cards.model_card import NOT_GUARANTEED
 from fedoperator.common.formatting import pluralize
 from fedoperator.sites.agent.ledger import location
 from fedoperator.verdicts import guarantee
+from fedtrain.cards.model_card import NOT_GUARANTEED
 from fedtrain.contract import describe_shared_noise
 from fedtrain.privacy import ledger
 

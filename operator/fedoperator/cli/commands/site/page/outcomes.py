@@ -5,7 +5,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from fedoperator.cards import card_code
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.report.owner.values import Outcome
@@ -14,6 +13,7 @@ from fedoperator.sites.agent.results import adapted, lines
 from fedoperator.sites.agent.results.history import Entry
 from fedoperator.sites.agent.runner.workloads import CLAIM
 from fedoperator.verdicts.measured import Measured
+from fedtrain.cards import card_code
 
 END_PHASES = ("Succeeded", "Failed")
 

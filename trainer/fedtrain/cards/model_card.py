@@ -10,19 +10,15 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import yaml
-from pydantic import Field
 
-from fedoperator.api.base import StatusModel
-from fedoperator.api.label_scores import LabelScores
-from fedoperator.api.training import Training
-from fedoperator.cards import card_code
-from fedoperator.common import escape
-from fedoperator.rounds.totals import Totals
-from fedoperator.verdicts import by_label, gain, gain_text, guarantee
+from fedtrain.cards import card_code
+from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import (
+    GUARANTEE_VERSION,
+    GUARANTEE_VOID,
     HEAD_CONFIG_FILE,
     HISTORY_FILE,
     MANIFEST_FILE,
@@ -30,13 +26,15 @@ from fedtrain.contract import (
     REHEARSAL,
     SCHEMA_FILE,
     SHARED_NOISE_CONDITION,
+    LabelSection,
+    TrainingFacts,
     TrainingRecord,
     decode_history,
     encode_history,
+    explain_overlap,
     is_without_noise,
     read_global_history,
 )
-from fedtrain.contract import describe_budget as describe_budget
 
 FILE = "README.md"
 ADAPTER_CONFIG = "adapter_config.json"
@@ -69,77 +67,27 @@ _PLAIN = re.compile(r"[A-Za-z0-9 ,.:;+/'_-]*")
 _MARKUP = re.compile(r"://|www\.|(?<![A-Za-z0-9])_|_(?![A-Za-z0-9])", re.IGNORECASE)
 
 
-class Origin(StatusModel):
-    """What a card says about a model's training, beyond the manifest.
-
-    Attributes:
-        privacy: A phrase like that of `describe_budget`, or None if the budget is unknown.
-        metrics: The metrics of this very model.
-        bases: For each metric, whether it is over all records or a mean over participants.
-        hub, commit: The base model that the training fetched.
-        settings: What `Recipe.describe_options` returns.
-    """
-
-    name: str
-    privacy: str | None = None
-    metrics: dict[str, float] = Field(default_factory=dict)
-    bases: dict[str, str] = Field(default_factory=dict)
-    hub: str | None = None
-    commit: str | None = None
-    system_prompt: str | None = None
-    settings: list[str] | None = None
-
-    @classmethod
-    def from_training(cls, training: Training, round_number: int) -> Self:
-        """The origin of the training's global model of a round."""
-        spec, status, totals = training.spec, training.status, Totals.from_training(training)
-        metrics = status.metrics if status.evaluated_round == round_number else {}
-        return cls(
-            name=training.name,
-            privacy=guarantee.describe_record(training),
-            metrics=metrics,
-            bases={name: totals.describe(name) for name in metrics},
-            hub=status.base.hub if status.base else None,
-            commit=status.base.commit if status.base else None,
-            system_prompt=spec.recipe.system_prompt if spec.recipe else None,
-            settings=spec.recipe.describe_options() if spec.recipe else None,
-        )
-
-
-def write_card(folder: Path, out: Path, source: Training | Origin | None, base: str | None) -> None:
+def write_card(folder: Path, out: Path, origin: TrainingFacts | None, base: str | None) -> None:
     """Describe the global model in `folder`, unless `out` has a README.md already.
 
     Args:
         folder: The folder of the global model.
         out: The folder of its export, with the recipe's settings if there are any.
-        source: What is known about the training, which adds metrics and the privacy budget.
+        origin: What is known about the training, which adds metrics and the privacy budget.
         base: The value of `--base`.
     """
     manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
-    absent: list[str] = []
-    gains = label_scores = None
-    if isinstance(source, Training):
-        if accepted := manifest.get("last_accepted"):
-            absent = sorted(source.spec.by_name.keys() - accepted)
-        if source.status.baselines and source.status.baselines.round == manifest["round"]:
-            gains = gain.judge_training(source)
-        if source.status.evaluated_round == manifest["round"]:
-            label_scores = source.status.label_scores
-        source = Origin.from_training(source, manifest["round"])
-    history = _complete_history(folder, out, manifest, source)
+    history = _complete_history(folder, out, manifest, origin)
     if (out / FILE).exists():
         return
     is_adapter = (out / "adapter_model.safetensors").exists()
     card = render_card(
         manifest,
-        source,
-        _find_base(folder, source, base),
+        origin,
+        _find_base(folder, origin, base),
         is_adapter=is_adapter,
         history=history,
-        absent=absent,
-        gains=gains,
-        label_scores=label_scores,
-        code=card_code.choose_code(out, source.system_prompt if source else None),
+        code=card_code.choose_code(out, origin.system_prompt if origin else None),
         is_fine_tuned=(folder / _FINE_TUNING_METRICS).exists() and not manifest.get("accepted"),
     )
     (out / FILE).write_text(card, encoding="utf-8")
@@ -147,22 +95,20 @@ def write_card(folder: Path, out: Path, source: Training | Origin | None, base: 
 
 def render_card(
     manifest: Mapping[str, Any],
-    origin: Origin | None,
+    origin: TrainingFacts | None,
     base: tuple[str | None, str | None],
     *,
     is_adapter: bool,
     history: Sequence[TrainingRecord] = (),
-    absent: Sequence[str] = (),
-    gains: gain.Gains | None = None,
-    label_scores: LabelScores | None = None,
     code: str | None = None,
     is_fine_tuned: bool = False,
 ) -> str:
     """The card's text. `base` is the base model's name on the Hub and its revision, if known.
-    `history` ends with the model's own training, and defaults to what the manifest says.
-    `absent` are the participants of which the model has no update. `gains` has the verdict for
-    all participants together, and `code` opens the model."""
+    `history` ends with the model's own training, and defaults to what the manifest says. `code`
+    opens the model."""
     name, revision = base
+    accepted = manifest.get("last_accepted", {})
+    absent = sorted(set(origin.participants) - set(accepted)) if origin and accepted else []
     *earlier, own = history or read_global_history(manifest, "")
     if origin is not None:
         own = replace(own, privacy=origin.privacy)
@@ -183,7 +129,7 @@ def render_card(
         "Revision of the base model": revision,
         "Digest of the base model": manifest.get("base_model"),
         "Rounds": manifest["round"],
-        "Participants": ", ".join(sorted(manifest.get("last_accepted", {}))) or None,
+        "Participants": ", ".join(sorted(accepted)) or None,
         "Participants without an update": ", ".join(absent) or None,
         "Differential privacy": _qualify(own),
         "Starting model": _KNOWN_START if earlier else _UNKNOWN_START,
@@ -193,9 +139,9 @@ def render_card(
         rows["Settings"] = "; ".join(origin.settings or ()) or None
         for metric, value in sorted(origin.metrics.items()):
             rows[f"Metric {metric}"] = f"{value:.4g}, {origin.bases.get(metric, '')}".rstrip(", ")
-    if gains and gains.overall and not is_fine_tuned:
-        rows[f"Verdict for {gain_text.ALL}"] = gain_text.describe(gains.overall)
-        rows["Not in that verdict"] = ", ".join(gains.unknown) or None
+    if origin is not None and not is_fine_tuned:
+        for heading, text in origin.verdict:
+            rows[heading] = text
     lines = [
         "---",
         yaml.safe_dump({key: value for key, value in header.items() if value}) + "---\n",
@@ -205,8 +151,8 @@ def render_card(
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
         *_render_history([*earlier, own]),
     ]
-    if label_scores is not None and not is_fine_tuned:
-        lines += _render_labels(label_scores)
+    if origin is not None and origin.labels is not None and not is_fine_tuned:
+        lines += _render_labels(origin.labels)
     if code is not None:
         lines.append(f"\nOpen it with:\n\n```python\n{code}\n```")
     if code is not None and is_adapter:
@@ -230,11 +176,12 @@ def quote(text: str) -> str:
     """Markdown that shows `text` literally, within one line or table cell."""
     if _PLAIN.fullmatch(text) and not _MARKUP.search(text):
         return text
-    return "`" + escape.line(text).replace("`", r"\x60").replace("|", r"\x7c") + "`"
+    line = escape_unprintable(re.sub(r"\r?\n|\t", " ", text))
+    return "`" + line.replace("`", r"\x60").replace("|", r"\x7c") + "`"
 
 
 def _complete_history(
-    folder: Path, out: Path, manifest: Mapping[str, Any], origin: Origin | None
+    folder: Path, out: Path, manifest: Mapping[str, Any], origin: TrainingFacts | None
 ) -> list[TrainingRecord]:
     """The model's trainings. The export's file gets what `origin` knows about the last of them, so
     that later models repeat what this card says."""
@@ -258,25 +205,25 @@ def _qualify(record: TrainingRecord) -> str | None:
     stated = "this training only: " + record.privacy.replace("each patient", "each person")
     if record.is_early and not _shares_noise(record):  # which those versions refuse
         return f"{stated}, but do not rely on it: the noise may come from fedtrain before 0.3.0"
-    return f"{stated}; provided that every participant ran {guarantee.VERSION}"
+    return f"{stated}; provided that every participant ran {GUARANTEE_VERSION}"
 
 
 def _shares_noise(record: TrainingRecord) -> bool:
     return SHARED_NOISE_CONDITION in (record.privacy or "")
 
 
-def _render_labels(scores: LabelScores) -> Iterator[str]:
-    yield f"\n{by_label.TITLE}:\n"
-    yield format_row(by_label.list_headers(scores)) + "\n|---|---:|---:|---:|---:|"
-    yield from map(format_row, by_label.list_rows(scores))
-    yield from (f"\n{quote(note)}" for note in by_label.list_notes(scores))
+def _render_labels(table: LabelSection) -> Iterator[str]:
+    yield f"\n{table['title']}:\n"
+    yield format_row(table["headers"]) + "\n|---|---:|---:|---:|---:|"
+    yield from map(format_row, table["rows"])
+    yield from (f"\n{quote(note)}" for note in table["notes"])
 
 
 def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
     """The lines below the table: the earlier trainings, and how to read their guarantees."""
     private = [one for one in history if one.privacy not in (None, NO_PRIVACY, REHEARSAL)]
     if private and any(is_without_noise(one.privacy, one.round) for one in history[:-1]):
-        yield f"\n**{guarantee.VOID}**"
+        yield f"\n**{GUARANTEE_VOID}**"
     if earlier := history[:-1]:
         yield "\nIts starting model came from these trainings, according to its files:\n"
         yield "| Training | Rounds | Digest | Differential privacy |\n|---|---|---|---|"
@@ -294,7 +241,7 @@ def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
             "knows their noise."
         )
     if private:
-        yield "\n" + guarantee.explain_overlap(shares_noise=any(map(_shares_noise, private)))
+        yield "\n" + explain_overlap(shares_noise=any(map(_shares_noise, private)))
     if not all(map(_shares_noise, private)):
         yield (
             "\nBefore version 0.3.0, fedtrain's noise was predictable and could be subtracted from "
@@ -303,7 +250,7 @@ def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
 
 
 def _find_base(
-    folder: Path, origin: Origin | None, given: str | None
+    folder: Path, origin: TrainingFacts | None, given: str | None
 ) -> tuple[str | None, str | None]:
     """The base model's name and revision on the Hub. A folder means nothing to a card's reader."""
     candidates: list[tuple[Any, Any]] = [] if given is None else [given.partition("@")[::2]]

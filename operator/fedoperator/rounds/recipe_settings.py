@@ -1,11 +1,9 @@
-"""Writes how a model's training read its records, so that `fedtrain predict` reads new ones alike.
+"""Selects how a model's training read its records, so that `fedtrain predict` reads others alike.
 
 The labels are not among these settings, because the model's config has them.
 """
 
-import json
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from typing import Any, Self
 
 from pydantic import Field
@@ -13,7 +11,7 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
-from fedtrain.contract import DOCUMENT_ROLE, MANIFEST_FILE, RECIPE_FILE
+from fedtrain.contract import DOCUMENT_ROLE
 
 _OPTIONS = (
     *("--column", "--label-map", "--encoding"),
@@ -59,13 +57,3 @@ class RecipeSettings(StatusModel):
         if all(other == first for other in others):
             return first
         return cls.select(recipe.build_arguments(None, lora=False), parameters)
-
-
-def write_settings(model: Path, out: Path, settings: RecipeSettings | None) -> None:
-    """Write the file into the export of a global model, in place of any that came with it."""
-    if settings is None:
-        (out / RECIPE_FILE).unlink(missing_ok=True)
-        return
-    manifest = json.loads((model / MANIFEST_FILE).read_text(encoding="utf-8"))
-    document = settings.to_dict() | {"baseDigest": manifest.get("base_model")}
-    (out / RECIPE_FILE).write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")

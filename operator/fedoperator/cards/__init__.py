@@ -1,1 +1,0 @@
-"""Writes the model cards of exports, at the coordinator and at sites."""

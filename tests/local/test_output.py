@@ -1,0 +1,27 @@
+"""`fedtrain run` writes spec.output, with the same files as `fedtrain export`."""
+
+import pytest
+
+from fedoperator.cli import main
+from tests.support.local.federation import Federation
+
+pytestmark = pytest.mark.processes
+
+
+def test_a_taken_folder_blocks_and_another_one_gets_the_files_of_an_export(tmp_path):
+    federation, volume = Federation(tmp_path), tmp_path / "models"
+    spec = {"pods": "Resident", "evaluation": {"baselines": ["Initial"]}, "rounds": 1}
+    federation.of({"a": [], "b": ["--part", "1"]}, output={"claimName": "models"}, **spec)
+    (volume / "linear").mkdir(parents=True)
+    (volume / "linear" / "notes.txt").write_text("mine")
+    blocked = federation.run("--claim", f"models={volume}")
+    assert (blocked.returncode, "OutputExists" in blocked.stderr) == (3, True), blocked.stderr
+    assert [path.name for path in volume.rglob("*")] == ["linear", "notes.txt"]
+
+    done = federation.run()
+    out = federation.out / "output" / "linear"
+    assert (done.returncode, f"output: {out}" in done.stdout) == (0, True), done.stderr
+    assert main.main(["export", str(federation.out), str(tmp_path / "exported")]) == 0
+    exported = {path.name: path.read_bytes() for path in (tmp_path / "exported").iterdir()}
+    assert b"Metric loss" in exported["README.md"]
+    assert {name: (out / name).read_bytes() for name in exported} == exported

@@ -1,0 +1,1 @@
+"""The Job of spec.output, which exports a training's final model into a claim."""
