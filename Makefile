@@ -262,7 +262,7 @@ sbom: ## Write the images' bills of materials (CycloneDX): dist/
 
 .PHONY: chart
 chart: ## Check and pack the chart, with the images in REGISTRY: dist/
-	$(RUN) python -m release.chart $(REGISTRY)
+	$(RUN) python -m release.chart $(REGISTRY) --source=$(SOURCE)
 
 # Registry of the images, the program that builds them (docker, podman or buildah), its options.
 REGISTRY ?= fedtrain

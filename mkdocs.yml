@@ -98,6 +98,7 @@ nav:
     - Classify text: examples/07-classify/README.md
     - Find entities: examples/08-tag/README.md
     - Shared noise: examples/09-shared-noise/README.md
+    - A language model with kubectl: examples/10-kubernetes/README.md
 - Own data:
   - Get started:
     - Use the web page: how-to/ui.md
@@ -125,17 +126,9 @@ nav:
     - Storage: how-to/storage.md
     - GPUs: how-to/gpus.md
   - Operations:
+    - Monitor trainings: how-to/monitoring.md
     - Queue, debug and back up: how-to/cluster.md
     - Upgrade: how-to/upgrade.md
-  - Runbooks:
-    - how-to/runbooks/FedtrainAggregationRejected.md
-    - how-to/runbooks/FedtrainExchangeNearlyFull.md
-    - how-to/runbooks/FedtrainGatewayDown.md
-    - how-to/runbooks/FedtrainOperatorNotReconciling.md
-    - how-to/runbooks/FedtrainParticipantQuarantined.md
-    - how-to/runbooks/FedtrainQuorumMissed.md
-    - how-to/runbooks/FedtrainRoundStuck.md
-    - how-to/runbooks/FedtrainSiteAway.md
 - Contribute:
   - Design:
     - How a round works: explanation/round.md

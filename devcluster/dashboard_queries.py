@@ -8,13 +8,14 @@ import pathlib
 import re
 import sys
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 FOLDER = pathlib.Path(__file__).parents[1] / "charts/fedtrain/dashboards"
 PAGES = (FOLDER / "training.json", FOLDER / "operator.json")
 
-OPTIONAL = re.compile("_task_|_expected_end_|_baseline_|_epsilon|_missing")
-"""Matches the metrics that need reports of progress, baselines, a privacy budget or trouble."""
+OPTIONAL = re.compile("_task_|_expected_end_|_baseline_|_epsilon|_missing|^DCGM_|^container_")
+"""Matches the metrics that need reports of progress, baselines, a privacy budget, trouble, or
+other exporters than fedtrain's."""
 
 
 class Expression(NamedTuple):
@@ -31,7 +32,7 @@ class Expression(NamedTuple):
     def metrics(self) -> set[str]:
         """The names of the metrics that the query reads."""
         without_labels = re.sub(r"\{[^}]*\}|\((?:[a-z]+(?:, )?)*\)", "", self.text)
-        return set(re.findall(r"\b(?:fedtrain|process)_[a-z_]+", without_labels))
+        return set(re.findall(r"\b(?:fedtrain|process|container|DCGM)_\w+", without_labels))
 
     @property
     def is_optional(self) -> bool:
@@ -57,13 +58,22 @@ def expressions(
     for title, text, legend, empty in (found for page in pages for found in _asked(page)):
         for name, value in values.items():
             text = text.replace(name, value)
-        assert "$" not in text, f"{title}: {text} has a variable that nobody fills in"
+        assert "$" not in text.replace('"$1"', ""), (
+            f"{title}: {text} has a variable that nobody fills in"
+        )
         yield Expression(title, text, legend, empty)
+
+
+def list_panels(dashboard: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """A dashboard's rows and panels, including those inside collapsed rows."""
+    for panel in dashboard["panels"]:
+        yield panel
+        yield from panel.get("panels", ())
 
 
 def _asked(page: pathlib.Path) -> Iterator[tuple[str, str, str, str]]:
     document = json.loads(page.read_text())
-    for panel in document["panels"]:
+    for panel in list_panels(document):
         for target in panel.get("targets", ()):
             empty = panel["fieldConfig"]["defaults"].get("noValue", "")
             yield panel["title"], target["expr"], target["legendFormat"], empty

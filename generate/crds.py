@@ -58,6 +58,8 @@ def _keep(document: Definition) -> str:
         "  {{- if .Values.crds.keep }}\n"
         "  annotations:\n"
         "    helm.sh/resource-policy: keep\n"
+        # Argo CD turns Helm's annotation into Delete=false, but would still prune the object.
+        "    argocd.argoproj.io/sync-options: Delete=false,Prune=false\n"
         "  {{- end }}\n"
     )
     text = _dump(document).replace("{{", '{{ "{{" }}')

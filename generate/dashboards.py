@@ -1,8 +1,9 @@
 """Writes the panels of `generate.panels` as two dashboards, with Grafana's Python library."""
 
+import itertools
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, get_args
 
 from grafana_foundation_sdk.builders import (
     bargauge,
@@ -12,6 +13,7 @@ from grafana_foundation_sdk.builders import (
     prometheus,
     stat,
     statetimeline,
+    table,
     timeseries,
     trend,
 )
@@ -19,16 +21,22 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import common as kinds
 from grafana_foundation_sdk.models.dashboard import (
     DashboardCursorSync,
+    DashboardLinkType,
     DataSourceRef,
     DataTransformerConfig,
     DynamicConfigValue,
     FieldColorModeId,
+    Threshold,
+    ThresholdsMode,
+    ValueMap,
+    ValueMappingResult,
     VariableOption,
     VariableRefresh,
     VariableSort,
 )
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
+from fedoperator.api.status import Phase
 from generate import panels
 
 SOURCE = DataSourceRef(type_val="prometheus", uid="${datasource}")
@@ -39,7 +47,15 @@ BUILDERS: Mapping[str, Any] = {
     "bargauge": bargauge.Panel,
     "trend": trend.Panel,
     "statetimeline": statetimeline.Panel,
+    "table": table.Panel,
 }
+PHASE_COLORS = {"Succeeded": "green", "Failed": "red", "Blocked": "orange", "Suspended": "yellow"}
+"""Any other phase is one of progress, and blue."""
+
+TRAINING_LINK = (
+    "/d/fedtrain-training?var-namespace=${__data.fields.namespace}"
+    "&var-training=${__data.fields.training}&${datasource:queryparam}&${__url_time_range}"
+)
 ROUND_PUBLISHED = f"max(changes(fedtrain_global_model_round{panels.OF_TRAINING}[1m])) > 0"
 """Query for the times at which a round was published; all panels of a training mark these times."""
 
@@ -58,7 +74,7 @@ def training() -> dashboard.Dashboard:
 
 
 def operator() -> dashboard.Dashboard:
-    return _page("operator", "fedtrain: the operator", panels.OPERATOR)
+    return _page("operator", "fedtrain: all trainings", panels.OPERATOR)
 
 
 def _page(
@@ -68,12 +84,19 @@ def _page(
     page.refresh("10s").time("now-1h", "now").tooltip(DashboardCursorSync.CROSSHAIR)
     source = dashboard.DatasourceVariable("datasource").label("Data source").type("prometheus")
     page.with_variable(source)
-    number = 0
-    for row, inside in rows.items():
-        page.with_row(dashboard.Row(row))
+    page.link(
+        dashboard.DashboardLink("fedtrain").type(DashboardLinkType.DASHBOARDS).tags(["fedtrain"])
+    )
+    numbers = itertools.count(1)
+    (first, shown), *others = rows.items()
+    page.with_row(dashboard.Row(first).id(next(numbers)))
+    for panel in shown:
+        page.with_panel(_panel(panel).id(next(numbers)))
+    for name, inside in others:
+        row = dashboard.Row(name).collapsed(True).id(next(numbers))
         for panel in inside:
-            number += 1
-            page.with_panel(_panel(panel).id(number))
+            row.with_panel(_panel(panel).id(next(numbers)))
+        page.with_row(row)
     return page
 
 
@@ -92,9 +115,9 @@ def _panel(panel: panels.Panel) -> Any:
     for number, (expression, legend) in enumerate(panel.queries.items()):
         query = prometheus.Dataquery().ref_id(chr(ord("A") + number)).expr(expression)
         query.legend_format(legend)
-        if panel.kind == "trend":
+        if panel.kind in ("trend", "table") or panel.label:
             query.format(PromQueryFormat.TABLE)
-        once = panel.kind in ("stat", "gauge", "bargauge", "trend")
+        once = panel.kind in ("stat", "gauge", "bargauge", "trend", "table")
         made.with_target(query.instant() if once else query.range())
     if not panel.below:
         made.min(0)
@@ -106,12 +129,13 @@ def _panel(panel: panels.Panel) -> Any:
         )
         # Grafana's default turns values above 80 red.
         made.color_scheme(dashboard.FieldColor().mode(FieldColorModeId.PALETTE_CLASSIC))
+        made.display_name("${__series.name}")  # or a single bar would have no name
     if panel.kind == "gauge":
-        made.max(1)
+        made.max(1).reduce_options(common.ReduceDataOptions().calcs(["lastNotNull"]))
     if panel.kind == "stat":
-        made.graph_mode(kinds.BigValueGraphMode.NONE).color_mode(kinds.BigValueColorMode.NONE)
-        if panel.named:
-            made.text_mode(kinds.BigValueTextMode.NAME)
+        _format_stat(made, panel)
+    if panel.kind == "table":
+        _format_table(made, panel)
     if panel.kind in ("timeseries", "statetimeline"):
         legend_below = common.VizLegendOptions().show_legend(True)
         legend_below.display_mode(kinds.LegendDisplayMode.LIST)
@@ -121,6 +145,56 @@ def _panel(panel: panels.Panel) -> Any:
     if panel.kind == "trend":
         _plot_over_rounds(made)
     return made
+
+
+def _color_phases() -> list[Any]:
+    colors = {name: PHASE_COLORS.get(name, "blue") for name in get_args(Phase)}
+    return [ValueMap(options={name: ValueMappingResult(color=one) for name, one in colors.items()})]
+
+
+def _format_stat(made: stat.Panel, panel: panels.Panel) -> None:
+    is_colored = bool(panel.colors) or panel.label == "phase"
+    made.graph_mode(kinds.BigValueGraphMode.NONE)
+    made.color_mode(
+        kinds.BigValueColorMode.BACKGROUND if is_colored else kinds.BigValueColorMode.NONE
+    )
+    if panel.named:
+        made.text_mode(kinds.BigValueTextMode.NAME)
+    if panel.label:
+        # Unlike a series' name, the value of a field has colors, and a text for when it is missing.
+        made.reduce_options(
+            common.ReduceDataOptions().calcs(["lastNotNull"]).fields(f"/^{panel.label}$/")
+        )
+    if panel.label == "phase":
+        made.mappings(_color_phases())
+    if panel.colors:
+        steps = [Threshold(value=value, color=color) for value, color in panel.colors]
+        thresholds = dashboard.ThresholdsConfig().mode(ThresholdsMode.ABSOLUTE)
+        made.thresholds(thresholds.steps([Threshold(color="green"), *steps]))
+
+
+def _format_table(made: table.Panel, panel: panels.Panel) -> None:
+    """Join the queries into one row for each training."""
+    headings = {f"Value #{chr(ord('A') + n)}": one for n, one in enumerate(panel.queries.values())}
+    hidden = {name: True for name, heading in headings.items() if not heading}
+    shown = {name: heading for name, heading in headings.items() if heading}
+    *counts, score = shown
+    order = ["namespace", "training", "phase", "reason", *counts, "metric", score]
+    steps: dict[str, object] = {
+        "filterFieldsByName": {"exclude": {"names": ["Time"]}},
+        "merge": {},
+        "organize": {
+            "excludeByName": hidden,
+            "renameByName": shown,
+            "indexByName": {name: index for index, name in enumerate(order)},
+        },
+    }
+    for name, options in steps.items():
+        made.with_transformation(DataTransformerConfig(id_val=name, options=options))
+    background = DynamicConfigValue(id_val="custom.cellOptions", value={"type": "color-background"})
+    made.override_by_name("phase", [background, DynamicConfigValue("mappings", _color_phases())])
+    link = {"title": "Open the training's dashboard", "url": TRAINING_LINK}
+    made.override_by_name("training", [DynamicConfigValue("links", [link])])
 
 
 def _plot_over_rounds(made: trend.Panel) -> None:

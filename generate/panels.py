@@ -1,4 +1,5 @@
-"""The panels of two dashboards for Grafana: one for a training, one for operator and gateway.
+"""The panels of two dashboards for Grafana: one for a training, and one for all trainings, the
+operator and the gateway. The first row of each says whether all is well, and the others are closed.
 
 `dashboards` writes these panels as JSON. When another replica of the operator gets the lease, two
 replicas export the same training's metrics for a moment. So each panel's expression takes the `max`
@@ -8,28 +9,42 @@ over replicas.
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass
 
+from fedtrain.contract import Role
+
 OF_TRAINING = '{namespace="$namespace",training="$training"}'
+TRAINING_KEY = "namespace, training"
 EACH = "participant"
 OF_METRIC = '{namespace="$namespace",training="$training",metric=~"$metric"}'
 TASK = "participant, role"
 SHOWN = 10
 """The most participants in a panel about tasks, which has no room for a thousand."""
 
-NO_SCORES = "No evaluation yet. With a privacy budget, scores stay at the participants."
-NO_PROGRESS = "No task reports this now. With a privacy budget, none ever does."
-NO_UPDATES = "No update yet. Sealed updates and shared noise hide single updates."
-NO_SAMPLES = "No update yet. With shared noise, nobody counts samples."
-NO_END = "Not known yet. With a privacy budget, it is after round 1."
+NO_SCORES = "Nothing was evaluated, or a privacy budget keeps the scores at the participants."
+NO_PROGRESS = "No task is running, or a privacy budget hides its progress."
+NO_UPDATES = "There is no update, or sealing or shared noise hides single updates."
+NO_SAMPLES = "There is no update, or it has shared noise, where nobody counts samples."
+NO_END = "No estimate"
+NO_DCGM = "No pod of this training has a GPU, or Prometheus does not scrape NVIDIA's DCGM exporter."
+NO_CADVISOR = "No pod of this training is running, or Prometheus does not scrape the kubelets."
+
+PODS = f"$training-({'|'.join(Role)})-[0-9]+-.*"
+"""Matches the names of a training's pods, because DCGM and cAdvisor know no labels of pods."""
 
 
 @dataclass(frozen=True, slots=True)
 class Panel:
     """A panel of a Grafana dashboard. queries: expression → legend.
 
-    kind: timeseries, stat, gauge, bargauge, statetimeline, or trend, whose x axis is the
-    label `round`. below: whether the axis may begin below zero. named: whether a stat
-    shows its legend instead of its value. right: legends of the series that use the axis on the
-    right. empty: what the panel says while it has no data.
+    Attributes:
+        kind: timeseries, stat, gauge, bargauge, statetimeline, table, or trend, whose x axis is the
+            label `round`. In a table, a legend is the heading of the query's value, or empty to
+            show only its labels.
+        below: whether the axis may begin below zero.
+        named: whether a stat shows its legends instead of its values.
+        label: the label whose value a stat shows instead of a number.
+        colors: a stat's color from each of these values on; it is green below the first.
+        right: legends of the series that use the axis on the right.
+        empty: what the panel says while it has no data.
     """
 
     title: str
@@ -43,6 +58,8 @@ class Panel:
     stacked: bool = False
     below: bool = False
     named: bool = False
+    label: str = ""
+    colors: tuple[tuple[float, str], ...] = ()
     right: tuple[str, ...] = ()
     empty: str = ""
 
@@ -75,11 +92,10 @@ def quantiles(metric: str) -> dict[str, str]:
     }
 
 
-def or_none(expression: str, label: str) -> str:
-    """A PromQL expression that returns the series of `expression`, or else a series whose label has
-    the value `none`.
-    """
-    return f'{expression} or on() label_replace(vector(0), "{label}", "none", "", "")'
+def or_none(expression: str, label: str, word: str = "none") -> str:
+    """A PromQL expression that returns the series of `expression`, or else a zero whose label has
+    the value `word`."""
+    return f'{expression} or on() label_replace(vector(0), "{label}", "{word}", "", "")'
 
 
 def of_each(
@@ -123,10 +139,42 @@ def number(title: str, description: str, query: str, unit: str = "short", empty:
 def word(title: str, description: str, query: str, label: str, empty: str = "") -> Panel:
     """A panel that shows the value of a label."""
     shown = {query: f"{{{{{label}}}}}"}
-    return Panel(title, description, shown, kind="stat", width=4, height=4, named=True, empty=empty)
+    return Panel(
+        title, description, shown, kind="stat", width=4, height=4, label=label, empty=empty
+    )
+
+
+def count(title: str, description: str, query: str, color: str) -> Panel:
+    """A number that is green while it is zero, and otherwise has `color`."""
+    queries, colors = {f"{query} or vector(0)": title.lower()}, ((1, color),)
+    return Panel(title, description, queries, kind="stat", width=6, height=4, colors=colors)
+
+
+def in_phases(pattern: str) -> str:
+    """The number of trainings whose phase matches."""
+    phases = best("training_phase", TRAINING_KEY, f'{{phase=~"{pattern}"}}')
+    return f"count({phases} == 1)"
+
+
+def of_gpus(title: str, description: str, metric: str, unit: str) -> Panel:
+    """A panel with a line for each GPU. Unless its monitor honors labels, Prometheus renames the
+    exporter's `namespace` and `pod`."""
+    own = f'{metric}{{namespace="$namespace",pod=~"{PODS}"}}'
+    renamed = f'{metric}{{exported_namespace="$namespace",exported_pod=~"{PODS}"}}'
+    both = f'{own} or label_replace({renamed}, "pod", "$1", "exported_pod", "(.*)")'
+    queries = {f"max by (pod, gpu) ({both})": "{{pod}} GPU {{gpu}}"}
+    return Panel(title, description, queries, unit, width=6, empty=NO_DCGM)
+
+
+def of_pods(title: str, description: str, query: str, unit: str) -> Panel:
+    """A panel with a line for each pod. `query` has {} in place of the selector."""
+    selector = f'{{namespace="$namespace",pod=~"{PODS}",container!="",container!="POD"}}'
+    queries = {f"sum by (pod) ({query.format(selector)})": "{{pod}}"}
+    return Panel(title, description, queries, unit, width=6, empty=NO_CADVISOR)
 
 
 PHASE = f"{best('training_phase', 'phase')} == 1"
+MISSING = f"topk({SHOWN}, {best('participant_missing', 'participant, reason')})"
 STAGES = best("task_stage", f"{TASK}, stage")
 GAIN = " - ".join(
     best("participant_baseline_metric", "participant, metric", of_model(model))
@@ -162,7 +210,8 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         number(
             "Round ends in",
-            "Follows the participants' progress if all report any, and earlier rounds otherwise.",
+            "Follows the participants' progress if all report any, and earlier rounds otherwise. "
+            "With a privacy budget, it is known after round 1.",
             seconds_until("round"),
             "dtdurations",
             NO_END,
@@ -187,8 +236,8 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             f"Mean loss of the last ten steps, for the {SHOWN} tasks with the highest.",
             {f"topk({SHOWN}, {best('task_loss', EACH)})": "{{participant}}"},
             below=True,
-            empty="No task reports a loss now. A privacy budget or sealed updates keep it at the "
-            "participants, and a site sends it only with its owner's consent.",
+            empty="No task is training, or its loss is private: with a privacy budget, with sealed "
+            "updates, or at a site whose owner has not shared it.",
         ),
         Panel(
             "Initial, alone and together",
@@ -202,8 +251,8 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
                 for model in ("initial", "alone", "together")
             },
             kind="bargauge",
-            empty="Needs spec.evaluation.baselines. With a privacy budget, scores stay at the "
-            "participants.",
+            empty="There are no spec.evaluation.baselines, or a privacy budget keeps their scores "
+            "at the participants.",
         ),
         Panel(
             "Slowest tasks",
@@ -217,15 +266,11 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         Panel(
             "Missing",
             f"Up to {SHOWN} participants that this round has lost, waits for or leaves out.",
-            {
-                f"topk({SHOWN}, {best('participant_missing', 'participant, reason')})": (
-                    "{{participant}}: {{reason}}"
-                )
-            },
+            {or_none(MISSING, EACH, "Nobody"): "{{participant}} {{reason}}"},
             kind="stat",
             height=6,
             named=True,
-            empty="Nobody",
+            colors=((1, "orange"),),
         ),
         Panel(
             "Epsilon",
@@ -378,7 +423,7 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         of_each(
             "Share of the mean",
-            "Weight of each update in the mean; the sum is 1.",
+            "Weight of each update in the last mean; the sum is 1.",
             "participant_weight",
             "percentunit",
             empty=NO_SAMPLES,
@@ -450,6 +495,27 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             stacked=True,
         ),
     ),
+    "GPUs and pods": (
+        of_gpus(
+            "GPU utilization",
+            "Share of the time in which a kernel ran.",
+            "DCGM_FI_DEV_GPU_UTIL",
+            "percent",
+        ),
+        of_gpus("GPU memory in use", "Memory in use on each GPU.", "DCGM_FI_DEV_FB_USED", "mbytes"),
+        of_pods(
+            "CPU",
+            "Cores that each pod uses.",
+            "rate(container_cpu_usage_seconds_total{}[$__rate_interval])",
+            "short",
+        ),
+        of_pods(
+            "Pod memory",
+            "Working set of each pod, which counts towards its limit.",
+            "container_memory_working_set_bytes{}",
+            "bytes",
+        ),
+    ),
     "Time and resources": (
         Panel(
             "Phases of the last round",
@@ -496,7 +562,47 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
     ),
 }
 
+MAIN_METRIC = (
+    f"max by ({TRAINING_KEY}, metric) (fedtrain_global_metric)"
+    f" and on ({TRAINING_KEY}, metric) fedtrain_training_main_metric"
+)
+
 OPERATOR: Mapping[str, tuple[Panel, ...]] = {
+    "At a glance": (
+        count("Failed", "Trainings that have failed for good.", in_phases("Failed"), "red"),
+        count(
+            "Blocked", "Trainings that wait for somebody to act.", in_phases("Blocked"), "orange"
+        ),
+        count(
+            "Running",
+            "Trainings that make progress, or wait in a queue.",
+            in_phases(".*ing"),
+            "blue",
+        ),
+        Panel(
+            "Operators",
+            "Operators that hold their lease. There should be one for each installation.",
+            {"sum(fedtrain_operator_leader) or vector(0)": "operators"},
+            kind="stat",
+            width=6,
+            height=4,
+            colors=((0, "red"), (1, "green")),
+        ),
+        Panel(
+            "All trainings",
+            "A training's name leads to its dashboard.",
+            {
+                f"{best('training_phase', f'{TRAINING_KEY}, phase', '')} == 1": "",
+                best("training_reason", f"{TRAINING_KEY}, reason", ""): "",
+                best("training_round", TRAINING_KEY, ""): "round",
+                best("training_rounds", TRAINING_KEY, ""): "of",
+                MAIN_METRIC: "score",
+            },
+            kind="table",
+            width=24,
+            height=12,
+        ),
+    ),
     "Queue": (
         Panel(
             "Trainings",
@@ -570,7 +676,7 @@ OPERATOR: Mapping[str, tuple[Panel, ...]] = {
     "Process": (
         Panel(
             "Leader",
-            "Number of processes with the lease: 1, or 0 for a moment.",
+            "Number of processes with a lease, which drops for a moment during a rollout.",
             {"sum(fedtrain_operator_leader)": "leaders"},
             width=6,
         ),

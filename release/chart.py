@@ -38,12 +38,22 @@ def name_images(chart: Path, registry: str) -> None:
     about.write_text(about.read_text().replace("registry.example.com/fedtrain/", f"{registry}/"))
 
 
-def pack(helm: Path, registry: str, folder: Path) -> None:
+def link_runbooks(chart: Path, source: str) -> None:
+    """Let the alerts of a copy of the chart link to their runbooks in a repository on GitHub."""
+    values = chart / "values.yaml"
+    version = yaml.safe_load((chart / "Chart.yaml").read_text())["appVersion"]
+    page = f"{source.rstrip('/')}/blob/v{version}/docs/how-to/monitoring.md"
+    values.write_text(values.read_text().replace('runbookUrl: ""', f"runbookUrl: {page}"))
+
+
+def pack(helm: Path, registry: str, folder: Path, source: str = "") -> None:
     """Check the chart and write its archive into `folder`. Raises CalledProcessError."""
     with tempfile.TemporaryDirectory() as work:
         chart = Path(work) / "fedtrain"
         shutil.copytree(ROOT / "charts" / "fedtrain", chart)
         name_images(chart, registry)
+        if source:
+            link_runbooks(chart, source)
         subprocess.run([helm, "lint", "--strict", chart], check=True, timeout=120)
         subprocess.run([helm, "package", "--destination", folder, chart], check=True, timeout=120)
 
@@ -51,5 +61,6 @@ def pack(helm: Path, registry: str, folder: Path) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="python -m release.chart", description=__doc__)
     parser.add_argument("registry", type=parse_registry, metavar="REGISTRY")
+    parser.add_argument("--source", default="", help="address of the repository, for the runbooks")
     given = parser.parse_args()
-    pack(binaries.built("helm"), given.registry, ROOT / "dist")
+    pack(binaries.built("helm"), given.registry, ROOT / "dist", given.source)

@@ -6,6 +6,7 @@ on:
 permissions: {contents: write}
 env:
   REGISTRY: ghcr.io/${{ github.repository }}
+  SOURCE: ${{ github.server_url }}/${{ github.repository }}
 jobs:
   test: # in parallel jobs, because one job would exceed its time limit
     uses: ./.github/workflows/test-release.yaml

@@ -1,6 +1,9 @@
 # Default values for the chart. Helm rejects unknown names.
 # `make manifests` copies the comment above a field to values.schema.json and README.md.
 
+# Has no effect. It lets an umbrella chart use `condition: fedtrain.enabled`.
+enabled: true
+
 # The controller image, used by the operator and by the pods that prepare, import and aggregate.
 image:
   # Image repository, without a tag. Set it, unless you use the packaged chart of a release. If
@@ -31,6 +34,9 @@ trainingPods:
   tolerations: []
   # Extra labels for all pods.
   labels: {}
+  # Keys of a training's labels that its Jobs, pods and exchange claim get too, for example for cost
+  # reports. A training keeps the labels that it started with.
+  copiedLabels: []
   # Annotations for all pods.
   annotations: {}
   # Who chooses the user and groups of a new training that doesn't set spec.security: Spec for
@@ -42,6 +48,12 @@ trainingPods:
   allowSidecars: false
   # Requests of recipes that set no trainer.resources. Set an amount to 0 to request none.
   recipeRequests: {cpu: 100m, memory: 512Mi}
+  # Requests and limits of the pods that run fedtrain's own code, such as the aggregator, unless a
+  # training sets aggregation.resources. Add limits if a ResourceQuota or a policy requires them.
+  aggregationResources: {requests: {cpu: 100m, memory: 256Mi}}
+  # Make the root filesystem of trainers read-only, as that of fedtrain's own pods always is. Scripts
+  # can still write to /tmp and /scratch.
+  readOnlyRootFilesystem: false
   # Size of /dev/shm for each GPU of a pod that has several and sets no trainer.sharedMemory. Set to
   # 0Gi to keep the container runtime's size.
   sharedMemoryPerGpu: 1Gi
@@ -172,17 +184,21 @@ metrics:
     labels: {}
     # Scrape interval.
     interval: 15s
-  # Alerts for the Prometheus Operator, each with a runbook in docs/how-to/runbooks/. Other
-  # Prometheus setups can load the chart's alerts/rules.yaml.
+  # Alerts for the Prometheus Operator, limited to this release's namespaces. Other Prometheus setups
+  # can load the chart's alerts/rules.yaml.
   prometheusRule:
     # Create a PrometheusRule.
     enabled: false
     # Labels that your Prometheus uses to select the PrometheusRule.
     labels: {}
+    # Address of docs/how-to/monitoring.md in your copy of the repository or manual. Each alert then
+    # has a runbook_url that leads to its section.
+    runbookUrl: ""
 
 # Grafana dashboards.
 dashboard:
-  # Create a ConfigMap with the dashboards.
+  # Create a ConfigMap with the dashboards. They show all namespaces, so enable this for only one
+  # release per Grafana.
   enabled: true
   # Labels that Grafana's sidecar uses to find the ConfigMap.
   labels: {grafana_dashboard: "1"}

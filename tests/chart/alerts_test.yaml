@@ -19,7 +19,7 @@ tests:
         description: >-
           The training digits in h is blocked, or its round takes far longer than expected.
           Its status says what it waits for.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainRoundStuck/
+        runbook: docs/how-to/monitoring.md#fedtrainroundstuck
   - {eval_time: 24m, alertname: FedtrainRoundStuck}
 
 - name: a training that waits for its quorum has its own alert
@@ -51,7 +51,7 @@ tests:
         description: >-
           The training digits in h is blocked, or its round takes far longer than expected.
           Its status says what it waits for.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainRoundStuck/
+        runbook: docs/how-to/monitoring.md#fedtrainroundstuck
   - {eval_time: 66m, alertname: FedtrainRoundStuck}
 
 - name: a first round without progress is not compared with round 0, and alerts after a day
@@ -105,7 +105,7 @@ tests:
         description: >-
           The round in progress of digits in h missed its quorum 2 times. The operator keeps reported
           updates, and invites participants again.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainQuorumMissed/
+        runbook: docs/how-to/monitoring.md#fedtrainquorummissed
   - {eval_time: 11m, alertname: FedtrainQuorumMissed}
 
 - name: a participant in quarantine alerts until it is invited again
@@ -123,7 +123,7 @@ tests:
         description: >-
           north lost several rounds in a row by its own fault. It is left out of digits in h up to
           round 7.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainParticipantQuarantined/
+        runbook: docs/how-to/monitoring.md#fedtrainparticipantquarantined
   - {eval_time: 6m, alertname: FedtrainParticipantQuarantined}
 
 - name: rejected updates alert until an aggregation accepts all updates
@@ -142,7 +142,7 @@ tests:
         description: >-
           3 updates of digits in h were invalid. The round's record names their participants and the
           reasons.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainAggregationRejected/
+        runbook: docs/how-to/monitoring.md#fedtrainaggregationrejected
   - {eval_time: 7m, alertname: FedtrainAggregationRejected}
 
 - name: an operator without a leader alerts
@@ -159,9 +159,9 @@ tests:
       exp_annotations:
         summary: The operator does not work on trainings.
         description: >-
-          No operator holds the lease, or a training has waited for the operator for five minutes.
-          Pods continue, but no training starts new ones.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainOperatorNotReconciling/
+          No replica of the operator holds the lease, or a training has waited for it for five
+          minutes. Pods continue, but no new ones start.
+        runbook: docs/how-to/monitoring.md#fedtrainoperatornotreconciling
   - {eval_time: 17m, alertname: FedtrainOperatorNotReconciling}
 
 - name: a leader that looks at no training alerts
@@ -190,7 +190,7 @@ tests:
         description: >-
           The volume of first in h has less than a tenth of its space left. Once it is full, no update
           and no model can be published.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainExchangeNearlyFull/
+        runbook: docs/how-to/monitoring.md#fedtrainexchangenearlyfull
   - eval_time: 4m
     alertname: FedtrainExchangeNearlyFull
     exp_alerts:
@@ -200,7 +200,7 @@ tests:
         description: >-
           The volume of digits in h has less than a tenth of its space left. Once it is full, no update
           and no model can be published.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainExchangeNearlyFull/
+        runbook: docs/how-to/monitoring.md#fedtrainexchangenearlyfull
   - {eval_time: 8m, alertname: FedtrainExchangeNearlyFull}
 
 - name: a training that waits for a site has its own alert until the site is back
@@ -220,7 +220,7 @@ tests:
         description: >-
           The round of digits in h waits for sites whose agents are silent. Its status names them.
           Their pods may still run.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainSiteAway/
+        runbook: docs/how-to/monitoring.md#fedtrainsiteaway
   - {eval_time: 30m, alertname: FedtrainSiteAway}
 
 - name: a gateway that is gone alerts until another one runs
@@ -239,7 +239,7 @@ tests:
         description: >-
           No gateway runs in h, or Prometheus cannot scrape it. Sites go on with their work, but get
           no new work and cannot send updates.
-        runbook_url: https://fedtrain.dev/how-to/runbooks/FedtrainGatewayDown/
+        runbook: docs/how-to/monitoring.md#fedtraingatewaydown
   - {eval_time: 32m, alertname: FedtrainGatewayDown}
 
 - name: work for a site that finds no gateway alerts
@@ -250,3 +250,36 @@ tests:
   - {eval_time: 4m, alertname: FedtrainGatewayDown}
   - {eval_time: 6m, alertname: FedtrainGatewayDown, exp_alerts: *gone}
   - {eval_time: 11m, alertname: FedtrainGatewayDown}
+
+- name: a failed training alerts until it is deleted
+  interval: 30s
+  input_series:
+  - {series: 'fedtrain_training_phase{namespace="h",training="digits",phase="Failed"}', values: '0x4 1x10 stale'}
+  alert_rule_test:
+  - {eval_time: 2m, alertname: FedtrainTrainingFailed}
+  - eval_time: 5m
+    alertname: FedtrainTrainingFailed
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: h, training: digits}
+      exp_annotations:
+        summary: A training has failed.
+        description: The training digits in h has failed, and will not be retried. Its status says why.
+        runbook: docs/how-to/monitoring.md#fedtraintrainingfailed
+  - {eval_time: 9m, alertname: FedtrainTrainingFailed}
+
+- name: one team's operator alerts although that of another team runs
+  interval: 30s
+  input_series:
+  - {series: 'fedtrain_operator_leader{namespace="a",job="fedtrain"}', values: '1x10 stale'}
+  - {series: 'fedtrain_operator_leader{namespace="b",job="fedtrain"}', values: '1x60'}
+  alert_rule_test:
+  - eval_time: 20m
+    alertname: FedtrainOperatorNotReconciling
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: a, job: fedtrain}
+      exp_annotations:
+        summary: The operator does not work on trainings.
+        description: >-
+          No replica of the operator in a holds the lease, or a training has waited for it for five
+          minutes. Pods continue, but no new ones start.
+        runbook: docs/how-to/monitoring.md#fedtrainoperatornotreconciling

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.chart.documents import CHART, ROOT, Document, loaded
+from tests.support.chart.documents import CHART, KEEP, ROOT, Document, loaded
 from tests.support.chart.sample_values import OTHER_HALF, SITE, put_all
 
 pytestmark = pytest.mark.thorough
@@ -109,4 +109,4 @@ def test_releases_share_only_the_crds_and_their_policy_and_an_uninstall_keeps_th
                 d["metadata"] for d in one if (d["kind"], d["metadata"]["name"]) in taken
             ):
                 assert metadata["name"].endswith(".fedtrain.dev")
-                assert metadata["annotations"] == {"helm.sh/resource-policy": "keep"}
+                assert metadata["annotations"] == KEEP

@@ -5,12 +5,13 @@ import re
 import subprocess
 from datetime import UTC, datetime
 from types import SimpleNamespace
+from typing import get_args
 
 import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from devcluster.dashboard_queries import PAGES, expressions
+from devcluster.dashboard_queries import PAGES, expressions, list_panels
 from fedoperator.__main__ import Operator
 from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import GlobalModel
@@ -25,10 +26,11 @@ from fedoperator.api.round import (
     RoundStatus,
     TaskStatus,
 )
-from fedoperator.api.status import PastEvaluation, TrainingStatus
+from fedoperator.api.status import PastEvaluation, Phase, TrainingStatus
 from fedoperator.controller.metrics.registry import OperatorMetrics, TrainingSnapshot
 from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
+from tests.support.chart import grafana_schema
 from tests.support.chart.documents import only
 from tests.support.rounds.simulator import a_cluster, sealed, sharing_noise, with_a_budget
 
@@ -130,7 +132,9 @@ async def exported() -> dict[str, set[str]]:
     return found
 
 
-ASKED = list(expressions("hospitals", "digits"))
+EVERYTHING = list(expressions("hospitals", "digits"))
+OF_PODS = [one for one in EVERYTHING if re.search("DCGM_|container_", one.text)]
+ASKED = [one for one in EVERYTHING if one not in OF_PODS]
 
 
 @pytest.mark.linux  # for the process_* metrics
@@ -184,7 +188,7 @@ def test_a_panel_that_privacy_leaves_empty_says_why(make):
 
 
 def test_prometheus_understands_every_expression(promtool, tmp_path):
-    rules = [{"record": f"asked:{n}", "expr": e.text} for n, e in enumerate(ASKED)]
+    rules = [{"record": f"asked:{n}", "expr": e.text} for n, e in enumerate(EVERYTHING)]
     file = tmp_path / "rules.yaml"
     file.write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": rules}]}))
     result = subprocess.run(
@@ -195,7 +199,7 @@ def test_prometheus_understands_every_expression(promtool, tmp_path):
 
 def panels():
     for page in PAGES:
-        yield from ((page.name, p) for p in json.loads(page.read_text())["panels"])
+        yield from ((page.name, p) for p in list_panels(json.loads(page.read_text())))
 
 
 def test_every_panel_says_what_it_shows():
@@ -219,6 +223,82 @@ def test_panels_neither_overlap_nor_leave_the_page():
         for x in range(place["x"], place["x"] + place["w"]):
             for y in range(place["y"], place["y"] + place["h"]):
                 assert taken.setdefault((page, x, y), panel["title"]) == panel["title"]
+
+
+def find_panel(title: str) -> dict:
+    (found,) = (panel for _, panel in panels() if panel["title"] == title)
+    return found
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_only_the_first_row_is_open(page):
+    rows = [one for one in json.loads(page.read_text())["panels"] if one["type"] == "row"]
+    assert [(row["collapsed"], bool(row["panels"])) for row in rows] == [
+        (False, False),
+        *[(True, True)] * (len(rows) - 1),
+    ]
+
+
+def test_the_table_colors_every_phase_and_links_to_each_training():
+    overrides = find_panel("All trainings")["fieldConfig"]["overrides"]
+    found = {one["id"]: one["value"] for each in overrides for one in each["properties"]}
+    colors = {name: one["color"] for name, one in found["mappings"][0]["options"].items()}
+    assert colors.keys() == set(get_args(Phase))
+    assert len({colors[name] for name in ("Training", "Blocked", "Failed", "Succeeded")}) == 4
+    assert find_panel("Phase")["fieldConfig"]["defaults"]["mappings"] == found["mappings"]
+    target = json.loads(PAGES[0].read_text())
+    assert found["links"][0]["url"].startswith(f"/d/{target['uid']}?")
+    variables = {one["name"] for one in target["templating"]["list"]}
+    assert set(re.findall(r"var-(\w+)", found["links"][0]["url"])) <= variables
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_the_pages_fit_grafanas_schema(page):
+    document = json.loads(page.read_text())
+    assert list(grafana_schema.find_violations(document)) == []
+    stat = next(panel for panel in document["panels"] if panel["type"] == "stat")
+    stat["options"] |= {"colorMode": "loud", "colour": "red"}
+    stat["gridPos"]["w"] = "wide"
+    assert len(list(grafana_schema.find_violations(document))) == 3
+
+
+def test_the_row_for_gpus_and_pods_shows_only_those_of_the_training(promtool, tmp_path):
+    own, other = "digits-train-3-north-1-0-abcde", "digits-2-train-3-north-1-0-abcde"
+    series = []
+    for pod in (own, other):
+        where = f'namespace="hospitals",pod="{pod}"'
+        renamed = f'namespace="gpu",pod="dcgm",exported_namespace="hospitals",exported_pod="{pod}"'
+        series += [
+            f'DCGM_FI_DEV_GPU_UTIL{{gpu="0",{where}}}',
+            f'DCGM_FI_DEV_FB_USED{{gpu="0",{renamed}}}',
+        ]
+        for name in ("cpu_usage_seconds_total", "memory_working_set_bytes"):
+            # cAdvisor also has a series for the whole pod, which must not count twice.
+            series += [
+                f'container_{name}{{{where},container="train"}}',
+                f"container_{name}{{{where}}}",
+            ]
+    tests = []
+    for one in OF_PODS:
+        labels = f'{{pod="{own}"' + (',gpu="0"}' if "DCGM" in one.text else "}")
+        expected = {"labels": labels, "value": 1 if "rate(" in one.text else 60}
+        tests.append({"expr": one.text, "eval_time": "1m", "exp_samples": [expected]})
+    inputs = [{"series": one, "values": "0+15x8"} for one in series]
+    file = tmp_path / "test.yaml"
+    case = {"interval": "15s", "input_series": inputs, "promql_expr_test": tests}
+    file.write_text(yaml.safe_dump({"tests": [case]}))
+    result = subprocess.run([promtool, "test", "rules", file], capture_output=True, text=True)
+    assert (len(tests), result.returncode) == (4, 0), result.stdout + result.stderr
+
+
+def test_the_shares_of_the_mean_add_up_to_one_after_a_participant_was_lost():
+    cluster = a_cluster(retries=0).in_round(2)
+    cluster.fail(cluster.task("south"))
+    metrics, records = OperatorMetrics(), [cluster.in_round(3).round(n) for n in (1, 2)]
+    metrics.set_training(("a", "b"), TrainingSnapshot.from_training(cluster.training, records))
+    families = text_string_to_metric_families(metrics.render().decode())
+    (shares,) = (one.samples for one in families if one.name == "fedtrain_participant_weight")
+    assert sum(sample.value for sample in shares) == pytest.approx(1)
 
 
 def test_grafanas_sidecar_finds_the_pages_whole(rendered):

@@ -8,13 +8,13 @@ from tests.support.controller import rbac
 
 
 def test_the_role_grants_exactly_the_verbs_that_are_used(rendered):
-    assert granted(only(rendered(), "Role")) == used(rbac.NAMESPACED + rbac.GANGS)
+    assert granted(only(rendered(), "Role")) == used(rbac.NAMESPACED + rbac.OPTIONAL)
 
 
 def test_the_same_holds_for_a_whole_cluster(rendered):
     documents = rendered({"watch": {"clusterWide": True}})
     name = "fedtrain-system-fedtrain"
-    assert granted(only(documents, "ClusterRole", name)) == used(rbac.NAMESPACED + rbac.GANGS)
+    assert granted(only(documents, "ClusterRole", name)) == used(rbac.NAMESPACED + rbac.OPTIONAL)
     assert only(documents, "ClusterRoleBinding", name)["roleRef"]["name"] == name
     roles = {d["metadata"]["name"]: d for d in documents if d["kind"] == "Role"}
     public = "fedtrain-installation"

@@ -8,7 +8,7 @@ import fedtrain
 from fedoperator.cli import installed
 from fedoperator.controller.settings import Settings
 from generate import install
-from tests.support.chart.documents import CHART, ROOT, only
+from tests.support.chart.documents import CHART, KEEP, ROOT, only
 
 
 def test_helm_lint_passes(helm):
@@ -106,7 +106,7 @@ def test_uninstalling_keeps_the_definitions_unless_crds_keep_is_false(rendered):
         assert len(definitions) == 3
         return [d["metadata"].get("annotations", {}) for d in definitions]
 
-    assert kept(rendered()) == [{"helm.sh/resource-policy": "keep"}] * 3
+    assert kept(rendered()) == [KEEP] * 3
     assert kept(rendered({"crds": {"keep": False}})) == [{}] * 3
 
 
@@ -178,3 +178,7 @@ def test_the_cluster_may_choose_every_user(rendered):
         if pod is not None:
             assert not pod["securityContext"].keys() & {"runAsUser", "runAsGroup", "fsGroup"}
             assert pod["securityContext"]["runAsNonRoot"] is True
+
+
+def test_an_umbrella_chart_may_pass_its_condition(rendered):
+    assert rendered({"enabled": True}) == rendered()

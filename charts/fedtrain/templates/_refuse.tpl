@@ -13,6 +13,11 @@
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- range (.Values.trainingPods).copiedLabels -}}
+{{- if regexMatch $reserved . -}}
+{{- fail (printf "trainingPods.copiedLabels: %s is reserved for fedtrain and Kubernetes; remove it" .) -}}
+{{- end -}}
+{{- end -}}
 {{- with .Values.tracking -}}
 {{- if and .enabled (not .mlflow.uri) (not .tensorboard.claimName) -}}
 {{- fail "tracking.enabled: true, but no server or claim is given; set tracking.mlflow.uri or tracking.tensorboard.claimName" -}}

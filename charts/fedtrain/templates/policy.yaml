@@ -8,6 +8,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   failurePolicy: Fail
@@ -45,6 +46,7 @@ metadata:
   {{- if .Values.crds.keep }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
   {{- end }}
 spec:
   policyName: federatedtrainings.fedtrain.dev

@@ -10,5 +10,28 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- .Files.Get "alerts/rules.yaml" | nindent 2 }}
+  {{- $alerts := .Files.Get "alerts/rules.yaml" | fromYaml }}
+  {{- range $alerts.groups }}
+  {{- range .rules }}
+  {{- $_ := set . "expr" (include "fedtrain.scopedQuery" (list $ .expr)) }}
+  {{- if $.Values.metrics.prometheusRule.runbookUrl }}
+  {{- $url := printf "%s#%s" $.Values.metrics.prometheusRule.runbookUrl (lower .alert) }}
+  {{- $_ := set .annotations "runbook_url" $url }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- toYaml $alerts | nindent 2 }}
 {{- end }}
+
+{{/* A query that reads only this release's series. Pass (list . QUERY). The operator's own series
+have the namespace of its pod, unless Prometheus adds no such label. */}}
+{{- define "fedtrain.scopedQuery" -}}
+{{- $root := index . 0 -}}
+{{- $query := regexReplaceAll `(fedtrain_\w+)([^\w{])` (index . 1) "${1}{}${2}" -}}
+{{- if contains "fedtrain_operator_" $query -}}
+{{- $query = regexReplaceAll `(fedtrain_\w+\{)` $query (printf `${1}namespace=~"%s|",` $root.Release.Namespace) -}}
+{{- else if include "fedtrain.watched" $root -}}
+{{- $query = regexReplaceAll `(fedtrain_\w+\{)` $query (printf `${1}namespace="%s",` (include "fedtrain.watched" $root)) -}}
+{{- end -}}
+{{- $query | replace ",}" "}" | replace "{}" "" -}}
+{{- end -}}

@@ -11,6 +11,12 @@ CHART = ROOT / "charts" / "fedtrain"
 
 Document = dict[str, Any]
 
+KEEP = {
+    "helm.sh/resource-policy": "keep",
+    "argocd.argoproj.io/sync-options": "Delete=false,Prune=false",
+}
+"""The annotations of an object that neither Helm nor Argo CD may delete."""
+
 
 class HelmError(Exception):
     """Raised if helm fails, with helm's error message as the exception's text."""

@@ -8,7 +8,7 @@ from fedoperator.controller import rbac_check
 from tests.support.controller.harness import ControllerHarness
 
 NAMESPACED = list(rbac_check.REQUIRED)
-GANGS = list(rbac_check.GANG_PERMISSIONS)
+OPTIONAL = [*rbac_check.GANG_PERMISSIONS, *rbac_check.QUEUE_PERMISSIONS]
 LEASES = list(rbac_check.LEASE_PERMISSIONS)
 GATEWAY = [
     ("fedtrain.dev", "federatedsites", "list watch"),
