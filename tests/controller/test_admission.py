@@ -63,3 +63,42 @@ async def test_an_account_gets_pods_only_while_the_chart_lists_it(harness):
         jobs = (await harness.jobs()).items()
         left = [name for name, job in jobs if "deletionTimestamp" not in job["metadata"]]
         assert left == ["digits-prepare-0-1"]
+
+
+async def test_a_quota_that_wants_limits_names_the_settings_and_the_chart_gives_them(harness):
+    await harness.apply(a_training())
+    await harness.settle()
+    ((name, job),) = (await harness.jobs()).items()
+    await harness.warn(
+        job, "FailedCreate", "failed quota: all: must specify limits.memory for: prepare"
+    )
+    harness.advance_time(minutes=1)
+    await harness.settle()
+    message = (await harness.status())["message"]
+    assert "spec.aggregation.resources" in message
+    assert "trainingPods.aggregationResources" in message
+
+    resources = {"limits": {"memory": "1Gi"}}
+    await harness.delete("jobs", name)
+    await upgrade(harness, aggregation_resources=resources, read_only_root_filesystem=True)
+    await harness.succeed_all()
+    await harness.settle()
+    trainer, own = (
+        job["spec"]["template"]["spec"]["containers"][0] for job in (await harness.jobs()).values()
+    )
+    assert (own["resources"], trainer["resources"]) == (resources, {})
+    assert trainer["securityContext"]["readOnlyRootFilesystem"]
+
+
+async def test_even_an_invalid_edit_of_a_finished_training_is_observed(harness):
+    await harness.apply(a_training(["north"], rounds=1))
+    await harness.settle()
+    while await harness.succeed_all():
+        await harness.settle()
+    for generation, claim in ((2, "models"), (3, "digits-exchange")):
+        await harness.edit(output={"claimName": claim})
+        await harness.settle()
+        status = await harness.status()
+        assert (status["phase"], status["observedGeneration"]) == ("Succeeded", generation)
+        assert {one["observedGeneration"] for one in status["conditions"]} == {generation}
+    assert [reason for reason, _ in await harness.events()].count("EditIgnored") == 2

@@ -1,8 +1,12 @@
-"""Tests that the operator keeps the changes that Kueue makes to its Jobs, on a real API server."""
+"""Tests that the operator keeps the changes that Kueue makes to its Jobs, on a real API server.
+
+tests/e2e/test_kueue.py checks this simulation against a real Kueue.
+"""
 
 import pytest
 
-from tests.support.controller.harness import ControllerHarness, a_training
+from fedoperator.api.pod_defaults import PodDefaults
+from tests.support.controller.harness import ControllerHarness, a_training, with_sites
 
 pytestmark = pytest.mark.apiserver
 
@@ -83,8 +87,57 @@ async def test_the_status_of_a_queued_training_says_that_it_is_queued(harness):
     assert job["spec"]["suspend"] is True
     assert job["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] == "team-a"
     status = await harness.status()
-    assert status["reason"] == "Queued"
+    assert (status["phase"], status["reason"]) == ("Pending", "Queued")
     assert "'team-a'" in status["message"]
+
+    harness.advance_time(minutes=1)
+    await harness.settle()
+    status = await harness.status()
+    assert (status["phase"], status["reason"]) == ("Blocked", "Inadmissible")
+    assert "has no Kueue" in status["message"]
+
+
+async def test_kueues_labels_are_pinned_and_reach_only_local_jobs(harness):
+    harness.defaults = PodDefaults(copied_labels=["team"])
+    harness.restart()
+    kueue = {"kueue.x-k8s.io/queue-name": "team-a", "kueue.x-k8s.io/priority-class": "low"}
+    training = with_sites("south", others=["north"], scheduling={"queueName": "named"})
+    training["spec"]["participants"].reverse()
+    others = {"kueue.x-k8s.io/prebuilt-workload-name": "x", "app": "x"}
+    training["metadata"]["labels"] = {**kueue, **others, "team": "radiology"}
+    await harness.apply(training)
+    await harness.settle()
+    stored = await harness.training()
+    stored["metadata"]["labels"] = {}
+    await harness.api.request("PUT", harness.path("federatedtrainings", "digits"), stored)
+    for _ in range(2):
+        (name,) = await unfinished(harness)
+        await admits(harness, name)
+        await harness.succeed_all()
+        await harness.settle()
+
+    def select(metadata: dict) -> dict:
+        labels = metadata.get("labels", {})
+        return {key: labels[key] for key in labels.keys() & training["metadata"]["labels"].keys()}
+
+    local, remote = [
+        (await harness.jobs())[f"digits-train-1-{name}-1"] for name in ("north", "south")
+    ]
+    named = {"kueue.x-k8s.io/queue-name": "named", "team": "radiology"}
+    assert select(local["metadata"]) == kueue | named
+    assert select(local["spec"]["template"]["metadata"]) == {"team": "radiology"}
+    assert (select(remote["metadata"]), remote["spec"]["suspend"]) == ({}, False)
+
+
+async def test_a_label_on_a_training_that_has_started_changes_nothing(harness):
+    await harness.apply(a_training())
+    await harness.settle()
+    stored = await harness.training()
+    stored["metadata"]["labels"] = {"kueue.x-k8s.io/queue-name": "team-a"}
+    await harness.api.request("PUT", harness.path("federatedtrainings", "digits"), stored)
+    await harness.succeed_all()
+    await harness.settle()
+    assert [job["spec"]["suspend"] for job in (await harness.jobs()).values()] == [False, False]
 
 
 async def test_changes_by_a_queue_stay_and_an_eviction_costs_no_retry(harness):

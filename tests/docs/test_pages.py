@@ -75,7 +75,7 @@ def test_cited_paths_tests_and_modules_exist(page: Path) -> None:
 def test_a_reader_has_the_same_path_on_the_first_page_and_in_the_navigation(
     tab: str, heading: str
 ) -> None:
-    """The navigation may continue with pages to look up, such as examples and runbooks."""
+    """The navigation may continue with pages to look up, such as examples."""
     section = (DOCS / "index.md").read_text().split(f"### {heading}\n")[1].partition("\n#")[0]
     (steps,) = (text for text in section.split("\n\n") if text.startswith("1. "))
     path = [target.removeprefix("../") for target in re.findall(r"\]\((.+?)\)", steps)]

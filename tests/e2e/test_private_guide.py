@@ -1,4 +1,4 @@
-"""Types the Kubernetes tutorial's commands, on two nodes with disks and without internet."""
+"""Types the privacy guide's commands for a cluster, on two nodes with disks and no internet."""
 
 import re
 import time
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.release]
 HOSPITALS = {"north", "south", "west", "east", "central"}
 
 
-def test_the_tutorial_ends_with_scores_and_a_model_that_classifies(tmp_path):
+def test_the_guide_ends_with_scores_and_a_model_that_classifies(tmp_path):
     folder, said = tmp_path / "clone", {}
     folder.mkdir()
     (tmp_path / "tools").mkdir()
@@ -22,13 +22,13 @@ def test_the_tutorial_ends_with_scores_and_a_model_that_classifies(tmp_path):
         (folder / name).symlink_to(ROOT / name)
     for name in ("helm", "kubectl"):
         (tmp_path / "tools" / name).symlink_to(binaries.built(name))
-    typed = commands(DOCS / "tutorial" / "cluster.md")
+    (install,) = (c for c in commands(DOCS / "tutorial" / "cluster.md") if "helm install" in c)
+    guide = commands(DOCS / "how-to" / "differential-privacy.md")
+    typed = [install, *(command for command in guide if re.search("consortium|triage -n", command))]
     with cluster.temporary(Layout(nodes=2, storage=("disk",))):
         repository, _, tag = stack.load_controller().rpartition(":")
         images = {"controller": f"{repository},image.tag={tag}", "recipes": stack.load_recipes()}
-        for command in typed[: typed.index("make demo")]:
-            if command.startswith("pip "):
-                continue  # the tests' environment has these packages
+        for command in typed:
             own = re.sub(
                 r"registry\.example\.com/fedtrain/(\w+)\S*", lambda m: images[m[1]], command
             )

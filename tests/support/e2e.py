@@ -6,6 +6,8 @@ import contextlib
 import dataclasses
 import os
 import pathlib
+import re
+import sys
 import time
 import urllib.parse
 from collections.abc import Callable, Iterator
@@ -288,3 +290,27 @@ def find_metrics() -> str:
     """The address at which Prometheus scrapes the operator."""
     service = stack.get("service", "fedtrain", "-n", NAMESPACE)["spec"]
     return f"{service['clusterIP']}:{service['ports'][0]['port']}"
+
+
+def _as_administrator() -> dict[str, str]:
+    return {**os.environ, "KUBECONFIG": str(cluster.kubeconfig())}
+
+
+def fedtrain(*words: object) -> str:
+    """Run a command of fedtrain in the tests' namespace, and return what it prints."""
+    command = (sys.executable, "-m", "fedoperator.cli", *map(str, words), "-n", NAMESPACE)
+    return shell.run(*command, environment=_as_administrator(), seconds=480)
+
+
+def run_printed(notes: str) -> list[str]:
+    """Run the commands that the chart's notes print, and return them. Each question gets a yes."""
+    found = re.findall(r"^  ((?:kubectl|helm|fedtrain) .*)$|`(kubectl [^`]*)`", notes, re.M)
+    printed = [on_its_own or in_a_sentence for on_its_own, in_a_sentence in found]
+    for command in printed:
+        name, *words = command.split()
+        is_own = name == "fedtrain"
+        program = [sys.executable, "-m", "fedoperator.cli"] if is_own else [binaries.built(name)]
+        if "--watch" in words:
+            words.append("--request-timeout=2s")  # or it would never end
+        shell.run(*program, *words, environment=_as_administrator(), stdin="y\n", seconds=240)
+    return printed

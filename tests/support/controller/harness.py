@@ -79,6 +79,7 @@ class ControllerHarness:
     api: ApiSession
     namespace: str = field(default_factory=lambda: f"t-{uuid.uuid4().hex[:10]}")
     clock_offset: timedelta = timedelta()
+    name: str = "fedtrain/fedtrain"
     is_leader: bool = True
     progress_port: int = 0
     defaults: PodDefaults = field(default_factory=PodDefaults)
@@ -105,10 +106,11 @@ class ControllerHarness:
             lambda: self.is_leader,
             self.telemetry,
             "ctl:1",
-            "fedtrain",
+            self.name.partition("/")[0],
             (),
             self.clock,
             defaults=self.defaults,
+            name=self.name,
         )
         self.woken: list[tuple[str, str]] = []
         self.progress = ProgressPolls(

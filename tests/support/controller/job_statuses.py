@@ -45,6 +45,7 @@ def plausible(role: str, of: str, candidates: int) -> Object:
     digests = {"digest": digest(of)}
     return {
         "prepare": {},
+        "output": {},
         "fetch": {**digests, "commit": "a" * 40},
         "init": {**digests, "size": 1024},
         "train": {**digests, "samples": 100, "seconds": 1.5, "metrics": {"loss": 0.5}},
