@@ -175,6 +175,7 @@ def _format_stat(made: stat.Panel, panel: panels.Panel) -> None:
 
 def _format_table(made: table.Panel, panel: panels.Panel) -> None:
     """Join the queries into one row for each training."""
+    made.show_header(True)
     headings = {f"Value #{chr(ord('A') + n)}": one for n, one in enumerate(panel.queries.values())}
     hidden = {name: True for name, heading in headings.items() if not heading}
     shown = {name: heading for name, heading in headings.items() if heading}

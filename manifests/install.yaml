@@ -367,7 +367,17 @@ data:
          }
         }
        ],
-       "options": null,
+       "options": {
+        "frameIndex": 0,
+        "showHeader": true,
+        "showTypeIcons": false,
+        "footer": {
+         "show": false,
+         "reducer": [],
+         "countRows": false
+        },
+        "cellHeight": "sm"
+       },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
@@ -8052,7 +8062,7 @@ spec:
                 properties:
                   claimName:
                     description: PersistentVolumeClaim in the training's namespace. It cannot be the
-                      exchange volume, or have a participant's data or scratch.
+                      exchange volume, or a participant's data, scratch or other volume.
                     example: hospital-a-data
                     maxLength: 253
                     minLength: 1
@@ -8176,10 +8186,10 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     title: name of a queue
                     type: string
-                    description: Kueue LocalQueue in the training's namespace. Each Job is created
+                    description: 'Kueue LocalQueue in the training''s namespace. Each Job is created
                       suspended, and starts when Kueue admits it. Defaults to the label kueue.x-k8s.io/queue-name
-                      that the training had at its start. With a queue, a resident training runs as
-                      PerRound.
+                      that the training had at its start, except that topology.by: Queue needs this
+                      field. With a queue, a resident training runs as PerRound.'
                   priorityClassName:
                     example: hospital-a-data
                     maxLength: 253

@@ -72,3 +72,13 @@ async def test_the_annotation_chooses_the_operator_of_a_new_training(harness, ot
     assert (await harness.status(), await harness.jobs()) == ({"observedGeneration": 0}, {})
     await other.settle()
     assert (await harness.status())["operator"] == other.name
+
+
+async def test_any_operator_observes_the_edit_of_a_finished_training(harness, other):
+    await harness.apply(a_training(["north"], rounds=1))
+    await harness.settle()
+    while await harness.succeed_all():
+        await harness.settle()
+    await harness.edit(rounds=3)
+    await other.settle()
+    assert (await harness.status())["observedGeneration"] == 2

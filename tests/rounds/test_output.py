@@ -7,6 +7,7 @@ import pytest
 from fedoperator.api.validation.validate import check_training
 from fedoperator.protocol.announcement import Announcement
 from fedoperator.resources import jobs
+from fedoperator.rounds import continuation
 from fedoperator.rounds.observed import Failure
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -61,10 +62,11 @@ def test_resident_pods_stop_while_the_output_is_blocked():
     assert cluster.training.status.reason == "ClaimMissing"
 
 
-def test_sites_get_their_model_while_the_output_is_blocked():
+def test_sites_and_later_trainings_get_the_model_while_the_output_is_blocked():
     cluster = a_cluster(rounds=1, **OUTPUT)
     cluster.fail(exporting(cluster), Failure.FREE, "OutputFull")
     assert cluster.settle().training.status.phase == "Blocked"
+    assert continuation.find_problem(cluster.training.spec, cluster.training) is None
     announced = Announcement.from_training(cluster.training)
     assert (announced.phase, announced.reason, announced.model.round) == (
         "Succeeded",
@@ -92,6 +94,7 @@ def test_an_edit_restarts_the_output_but_never_the_rounds():
     cluster.edit_spec(rounds=5, output={"claimName": "other", "path": "a/b/"})
     second = exporting(cluster)
     assert (second.attempt, cluster.workloads[second].task.path) == (first.attempt + 1, "a/b")
+    assert cluster.events[-1].reason == "RoundsEnded"
     status = cluster.run_to_end().training.status
     assert (status.round, status.output.claim_name, status.output.path) == (1, "other", "a/b")
 
@@ -193,15 +196,21 @@ def test_only_a_merge_runs_in_the_trainers_image_and_it_gets_no_gpu():
 @pytest.mark.parametrize(
     ("claim", "base", "field"),
     [
-        ("notes", "base", "spec.output.claimName"),
-        ("state", "base", "spec.output.claimName"),
-        ("exchange", "base", "spec.output.claimName"),
-        ("models", "notes", "spec.output"),
+        ("notes", {"claimName": "base"}, "spec.output.claimName"),
+        ("state", {"claimName": "base"}, "spec.output.claimName"),
+        ("images", {"claimName": "base"}, "spec.output.claimName"),
+        ("exchange", {"claimName": "base"}, "spec.output.claimName"),
+        ("models", {"claimName": "notes"}, "spec.output"),
+        ("models", {"claimName": "notes", "path": "study/"}, "spec.output"),
+        ("models", {"claimName": "images", "path": "scans"}, "spec.output"),
     ],
 )
 def test_an_output_that_would_mount_private_files_is_refused(claim, base, field):
-    north = {"name": "north", "data": {"claimName": "notes"}, "scratch": {"claimName": "state"}}
-    spec = a_spec([north], output={"claimName": claim}, model={"base": {"claimName": base}})
+    north = {"name": "north", "data": {"claimName": "notes", "subPath": "study/data"}}
+    images = {"name": "images", "mountPath": "/images", "subPath": "scans"}
+    images["persistentVolumeClaim"] = {"claimName": "images"}
+    north |= {"scratch": {"claimName": "state"}, "trainer": {"volumes": [images]}}
+    spec = a_spec([north], output={"claimName": claim}, model={"base": base})
     head = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
     problems = check_training(None, {**head, "metadata": {"name": "digits"}, "spec": spec})
     assert [problem.field for problem in problems] == [field]

@@ -328,3 +328,27 @@ def test_a_waiting_job_quotes_its_workload(workloads, reason, quoted):
     problem = queue_status.apply_workloads(job_status.read_job(job), workloads).problem
     assert problem.reason == reason
     assert quoted in problem.message
+
+
+@pytest.mark.parametrize("end", ["fails", "is late"])
+def test_a_participant_that_ends_badly_leaves_the_next_one_a_whole_deadline(end):
+    cluster = a_cluster(quorum={"minimum": 1, "deadline": "30s"}, retries=0).in_round(1)
+    north, south, east = map(cluster.task, ("north", "south", "east"))
+    cluster.fail_to_start(south, "Unschedulable")
+    cluster.succeed(east)
+    cluster.settle().advance_time(seconds=10)
+    cluster.mark_ready(north)
+    cluster.settle().advance_time(seconds=30 if end == "is late" else 25)
+    if end == "fails":
+        cluster.fail(north)
+    cluster.settle().advance_time(seconds=29)
+    assert cluster.settle().participant("south", 1).state == "Invited"
+    cluster.advance_time(seconds=1)
+    assert cluster.settle().participant("south", 1).state == "Late"
+
+
+def test_giving_up_resident_pods_warns_if_an_optimizer_would_have_been_kept_in_them():
+    cluster = a_resident_cluster(optimizerState="Keep", **QUEUED).settle()
+    (event,) = (event for event in cluster.events if event.reason == "ResidentPodsDisabled")
+    assert event.warning
+    assert "north" in event.message

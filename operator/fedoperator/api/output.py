@@ -12,8 +12,8 @@ class Output(Model):
     export` would. The training succeeds only then. You can edit or remove this until it has."""
 
     claim_name: ObjectName
-    """PersistentVolumeClaim in the training's namespace. It cannot be the exchange volume, or have
-    a participant's data or scratch."""
+    """PersistentVolumeClaim in the training's namespace. It cannot be the exchange volume, or a
+    participant's data, scratch or other volume."""
 
     path: RelativePath | None = None
     """Folder on the claim, which must be missing or empty. Defaults to the training's name."""

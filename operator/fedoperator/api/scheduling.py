@@ -38,7 +38,8 @@ class Scheduling(Model):
     ) = None
     """Kueue LocalQueue in the training's namespace. Each Job is created suspended, and starts when
     Kueue admits it. Defaults to the label kueue.x-k8s.io/queue-name that the training had at its
-    start. With a queue, a resident training runs as PerRound."""
+    start, except that topology.by: Queue needs this field. With a queue, a resident training runs
+    as PerRound."""
 
     priority_class_name: ObjectName | None = None
     """PriorityClass of the pods, as in core/v1; trainer.priorityClassName takes precedence."""

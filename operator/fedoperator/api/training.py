@@ -583,10 +583,23 @@ class TrainingSpec(Model):
         return participant.base or (self.model.base.claim if self.model.base else None)
 
     @property
+    def private_folders(self) -> set[tuple[str, str]]:
+        """Each claim that may have a participant's data or state, with the folder that is mounted.
+        That is empty for the whole claim."""
+        found: set[tuple[str, str]] = set()
+        for party in self.parties:
+            if party.data is not None:
+                found.add((party.data.claim_name, party.data.folder))
+            if party.scratch is not None:
+                found.add((party.scratch.claim_name, ""))
+            for volume in merge_trainers(self.trainer, party.trainer).volumes or ():
+                if volume.persistent_volume_claim is not None:
+                    found.add((volume.persistent_volume_claim.claim_name, volume.sub_path or ""))
+        return found
+
+    @property
     def private_claims(self) -> set[str]:
-        """The claims with a participant's data or scratch."""
-        volumes = (volume for party in self.parties for volume in (party.data, party.scratch))
-        return {volume.claim_name for volume in volumes if volume is not None}
+        return {claim for claim, _ in self.private_folders}
 
     @property
     def output_needs_base(self) -> bool:

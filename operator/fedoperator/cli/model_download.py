@@ -38,7 +38,11 @@ def locate_adapted(found: Source, name: str, image: str | None) -> StoredModel:
     spec, owner = training.spec, training.spec.participant(name)
     if owner is None or owner.scratch is None:
         raise UsageError(f"--adapted: {name} is not a participant with a scratch claim here")
-    if spec.budget is None or spec.fine_tune is None or training.status.phase != "Succeeded":
+    if (
+        spec.budget is None
+        or spec.fine_tune is None
+        or training.without_output().status.phase != "Succeeded"
+    ):
         needed = "has succeeded with privacy.budget and personalization.fineTune"
         raise UsageError(f"--adapted needs a training that {needed}; omit the flag")
     if isinstance(found, LocalSource):

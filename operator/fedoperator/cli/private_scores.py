@@ -34,7 +34,7 @@ def format_scores(
 ) -> list[str]:
     """The table of all scores, or the short one that `fedtrain run` ends with, or why this user
     cannot see it. It is empty unless the training has succeeded with private scores."""
-    if options.no_private_scores or training.status.phase != "Succeeded":
+    if options.no_private_scores or training.without_output().status.phase != "Succeeded":
         return []
     if isinstance(found, LocalSource):
         return console.format_local_figures(training, found.folder, is_short=is_short)

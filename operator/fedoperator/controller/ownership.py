@@ -24,7 +24,7 @@ def get_requested(training: View) -> str | None:
 
 def may_reconcile(training: View, operator: str) -> bool:
     """Whether the operator of this name runs the training. The owner continues until another one
-    has really taken over, so a misspelled annotation stops no training."""
+    has really taken over, so a misspelled annotation stops no training that is running."""
     owner, requested = get_owner(training), get_requested(training)
     if owner is None and requested is None:
         return True

@@ -153,8 +153,10 @@ class Reconciler:
     async def _leave_alone(self, key: Key, stored: Object) -> None:
         """Drop the metrics and connections of another operator's training, and warn once."""
         self._forget(key)
-        meta = stored["metadata"]
-        if self._left_alone.get(key) != meta["uid"] and not _read_status(stored).terminal:
+        meta, status = stored["metadata"], _read_status(stored)
+        if status.terminal:  # its operator may be long gone, and Helm would wait for it
+            await self._observe_late_edit(stored, status)
+        elif self._left_alone.get(key) != meta["uid"]:
             self._left_alone[key] = meta["uid"]
             warning = ownership.build_warning(stored, self._committer.name)
             await self._committer.post_events_about(meta, [warning])
@@ -168,9 +170,11 @@ class Reconciler:
             return None
         if training.status.started_at is None:
             training = await self._restore_status(training)
-        elif training.status.operator not in (None, self._committer.name):
+        if training.status.terminal:
+            return training
+        if training.status.operator not in (None, self._committer.name):
             await self._committer.take_over(training)
-        return training if training.status.terminal else await self._admit(stored, training)
+        return await self._admit(stored, training)
 
     async def _admit(self, stored: Object, training: Training) -> Training | None:
         """Apply the chart's settings, or mark the training as blocked by them and return None."""

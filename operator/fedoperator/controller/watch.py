@@ -60,7 +60,8 @@ class TrainingInformer(Informer):
             self._loop.call_soon_threadsafe(self._on_delete, key)
             return
         self._live_uids[key] = uids
-        before, memo["operators"] = memo.get("operators"), predicates.read_operators(body)
+        before = memo.get("operators")
+        memo["operators"] = predicates.read_operators(body)
         if type != "MODIFIED" or predicates.needs_reconcile(body) or memo["operators"] != before:
             self._loop.call_soon_threadsafe(self._on_change, key)
 

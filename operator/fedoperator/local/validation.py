@@ -39,9 +39,11 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
         )
     if old.spec.to_dict() == spec.to_dict():
         return old
-    has_same_work = old.spec.replace(share_result=spec.share_result).to_dict() == spec.to_dict()
-    if old.status.terminal and not has_same_work:
-        end = f"has {old.status.phase.lower()} after {old.status.progress} rounds"
+    allowed = old.spec.replace(share_result=spec.share_result)
+    if not old.status.terminal:
+        allowed = allowed.replace(output=spec.output, suspend=spec.suspend)
+    if old.status.has_ended_rounds and allowed.to_dict() != spec.to_dict():
+        end = f"has {old.without_output().status.phase.lower()} after {old.status.progress} rounds"
         remedy = (
             f"to continue it, use a different name and --out, and set spec.model.from to {name}"
         )

@@ -96,7 +96,9 @@ class LocalRun(Run):
         return super()._get_training()
 
     def _render_verdicts(self, training: Training) -> str:
-        if training.status.phase != "Succeeded" or not local_figures.has_figures(training.spec):
+        if training.without_output().status.phase != "Succeeded" or not local_figures.has_figures(
+            training.spec
+        ):
             return super()._render_verdicts(training)
         found = local_figures.read_figures(self.out)
         return render_gains(

@@ -50,25 +50,28 @@ def _explain_workloads(
     if workloads is None:
         if job.key.role is not Role.PREPARE:
             return known  # something else has admitted the training's first Job
-        remedy = "install it, or apply the training again without a queue"
+        remedy = "install it, or delete the training and apply it again without a queue"
         message = f"the Job is in queue {job.queue!r}, but this cluster has no Kueue; {remedy}"
         return Problem(reason=INADMISSIBLE, message=message)
     if not workloads:
         message = (
             f"Kueue has created no Workload for Job {job.name}; check that Kueue is running and "
-            "manages this namespace, and that the training's priority class exists"
+            "manages this namespace. If the training's priority class does not exist, create it, "
+            "or delete the training and apply it again with another"
         )
         return Problem(reason=INADMISSIBLE, message=message)
     condition = _find_unmet_condition(workloads[-1])
     if condition is None:
         return known
-    said = condition.get("message") or condition.get("reason") or ""
+    cause = condition.get("message") or condition.get("reason") or ""
     if condition.get("reason") == INADMISSIBLE:
         remedy = "repair the queue, or suspend the training and set spec.scheduling.queueName"
-        return Problem(reason=INADMISSIBLE, message=f"Kueue cannot admit the Job: {said}; {remedy}")
-    if said in known.message:  # the cause of an eviction is also in the Job's event
+        return Problem(
+            reason=INADMISSIBLE, message=f"Kueue cannot admit the Job: {cause}; {remedy}"
+        )
+    if cause in known.message:  # the cause of an eviction is also in the Job's event
         return known
-    return replace(known, message=f"{known.message}: {said}")
+    return replace(known, message=f"{known.message}: {cause}")
 
 
 def _find_unmet_condition(workload: View) -> View | None:

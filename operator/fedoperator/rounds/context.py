@@ -24,7 +24,7 @@ class Context:
         prepared: whether the folders, the base model and any hub are ready for participants.
         watching_since: as in `Observed`.
         has_queue: whether Kueue manages any Job in this cluster.
-        room_since: when a participant's Job in this cluster last succeeded, which freed its
+        last_freed_at: when a participant's Job in this cluster last ended, which freed its
             resources, or `now` while one is running.
     """
 
@@ -36,7 +36,7 @@ class Context:
     prepared: bool = False
     watching_since: datetime | None = None
     has_queue: bool = False
-    room_since: datetime | None = None
+    last_freed_at: datetime | None = None
 
     @classmethod
     def from_observed(cls, training: Training, observed: Observed, now: datetime) -> Self:
@@ -45,10 +45,14 @@ class Context:
         workloads = resident_pods.merge_reports(observed)
         since = observed.watching_since and truncate_time(observed.watching_since)
         return cls(
-            *(training, workloads, observed.problems, now, residents),
+            training=training,
+            workloads=workloads,
+            problems=observed.problems,
+            now=now,
+            resident_jobs=residents,
             watching_since=since,
             has_queue=any(job.queue for job in observed.workloads),
-            room_since=_find_room_since(observed.workloads, now),
+            last_freed_at=_find_last_freed_at(observed.workloads, now),
         )
 
     @property
@@ -96,13 +100,13 @@ class Context:
         return self.now if moment is None else min(moment, self.now)
 
 
-def _find_room_since(jobs: Iterable[WorkloadStatus], now: datetime) -> datetime | None:
+def _find_last_freed_at(jobs: Iterable[WorkloadStatus], now: datetime) -> datetime | None:
     moments = []
     for job in jobs:
         if job.at_site or job.resident or not job.key.participant:
             continue
         if job.state is WorkloadState.READY:
             return now
-        if job.state is WorkloadState.SUCCEEDED and job.ended_at is not None:
+        if job.finished and job.ended_at is not None:
             moments.append(min(job.ended_at, now))
     return max(moments, default=None)

@@ -29,7 +29,7 @@ def is_unpinned(training: Training) -> bool:
 
 def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
     """Why a training with this spec cannot continue from `earlier`, at least for now."""
-    status, start = earlier.status, f"{FIELD}: {earlier.name}"
+    status, start = earlier.without_output().status, f"{FIELD}: {earlier.name}"
     if status.phase == "Failed":
         remedy = "to start from its last model anyway, import it with model.claimName and path"
         message = f"{start} has failed ({status.reason}), so it has no final model; {remedy}"

@@ -159,10 +159,8 @@ def _allow_for_turn(
 ) -> datetime | None:
     """Give a task in this cluster a whole deadline to start from when its turn came. Returns None
     while it still waits for that."""
-    job, limit = (
-        context.find_job(role, rnd.spec.round, task),
-        _time_limit(role, context.spec.quorum),
-    )
+    job = context.find_job(role, rnd.spec.round, task)
+    limit = _time_limit(role, context.spec.quorum)
     assert limit is not None, "the task is due at some time"
     joins_queue = job is None and context.has_queue and not task.reason
     if joins_queue or task.reason in (QUEUED, INADMISSIBLE):
@@ -170,9 +168,17 @@ def _allow_for_turn(
     if job is not None and job.queue and not job.queued:
         return None if job.admitted_at is None else max(due, job.admitted_at + limit)
     # A pod that has just got its node no longer has a reason.
-    may_lack_room = task.state == "Invited" and task.reason in ("", *LACKING_ROOM)
-    if may_lack_room and context.room_since is not None:
-        return max(due, context.room_since + limit)
+    if task.state != "Invited" or task.reason not in ("", *LACKING_ROOM):
+        return due
+    if context.last_freed_at is not None:
+        due = max(due, context.last_freed_at + limit)
+    if context.now < due:
+        return due
+    # The Job of a late participant is deleted, so only its task shows when it made room.
+    for _, other in rnd.status.tasks():
+        is_here = context.spec.site_for(other.name) is None
+        if other.state == "Late" and other.started_at is not None and is_here:
+            due = max(due, other.started_at + 2 * limit)
     return due
 
 

@@ -42,7 +42,10 @@ def build_events(
         for text in score_warnings.find_warnings(spec):
             found.append(Event(reason=score_warnings.REASON, message=text, warning=True))
     found.extend(_direction_events(spec, before, after))
-    found.extend(queueing.list_events(before, after))
+    found.extend(queueing.list_events(spec, before, after))
+    if before.output is not None and after.observed_generation != before.observed_generation:
+        text = "the rounds have ended, so an edit can change only how spec.output is written"
+        found.append(Event(reason="RoundsEnded", message=text))
     for number, rnd in sorted(rounds_after.items()):
         old = rounds_before.get(number)
         old_status = old.status if old else RoundStatus()

@@ -8,6 +8,8 @@ from collections.abc import Iterable, Iterator
 
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.training import TrainingSpec
+from fedoperator.common.formatting import join_first
 from fedoperator.rounds import resident_pods
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import QUEUED, AttemptKey
@@ -39,10 +41,20 @@ def must_leave_resident_pods(context: Context, rounds: Iterable[FederatedRound])
     return True
 
 
-def list_events(before: TrainingStatus, after: TrainingStatus) -> Iterator[Event]:
-    if after.pods != before.pods:
-        message = (
-            "Kueue manages this training's Jobs, and resident pods would keep the quota for which "
-            "other participants wait, so it continues with pods: PerRound"
+def list_events(
+    spec: TrainingSpec, before: TrainingStatus, after: TrainingStatus
+) -> Iterator[Event]:
+    if after.pods == before.pods:
+        return
+    message = (
+        "Kueue manages this training's Jobs, and resident pods would keep the quota for which "
+        "other participants wait, so it continues with pods: PerRound"
+    )
+    names = [one.name for one in spec.participants if not one.has_scratch]
+    loses_optimizer = bool(names) and spec.optimizer_state == "Keep"
+    if names:
+        lost = "the optimizer's state and rnd.state" if loses_optimizer else "rnd.state"
+        message += (
+            f"; without a scratch claim, {join_first(names, 3)} will lose {lost} after each round"
         )
-        yield Event(reason="ResidentPodsDisabled", message=message)
+    yield Event(reason="ResidentPodsDisabled", message=message, warning=loses_optimizer)

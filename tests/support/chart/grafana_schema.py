@@ -54,4 +54,6 @@ def _has_type(value: object, hint: typing.Any) -> bool:
         return isinstance(value, list) and all(_has_type(one, arguments[0]) for one in value)
     if issubclass(kind := origin or hint, enum.Enum):
         return value in list(kind)
+    if isinstance(value, dict) and hasattr(kind, "from_json"):  # the SDK leaves some lists unparsed
+        return not any(_find_mistyped(kind.from_json(value), ""))
     return isinstance(value, int | float if kind is float else kind)

@@ -67,7 +67,7 @@ def main() -> int:
 
 
 def run_to_exit(act: Callable[[], Message]) -> int:
-    """Do the same for another program's task, which ends with its pod."""
+    """Run a task that ends with its pod, write its termination message, return the exit code."""
     signal.signal(signal.SIGTERM, _terminate)
     return _report_exit(*_catch_errors(act))
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.training import TrainingSpec
 
 
@@ -14,10 +15,10 @@ def find_problems(spec: TrainingSpec, name: str) -> Iterator[tuple[str, str]]:
     if claim == spec.exchange.claim_for(name):
         yield "spec.output.claimName", f"{claim} is the exchange volume; use another claim"
     if claim in spec.private_claims:
-        what = "has a participant's data or scratch, which the output's Job must not mount"
+        what = "is a participant's data, scratch or volume, which the output's Job must not mount"
         yield "spec.output.claimName", f"{claim} {what}; use another claim"
-    if base is not None and base.path is None and base.claim_name in spec.private_claims:
-        what = f"needs the base model, which shares {base.claim_name} with a participant's data"
+    if base is not None and _contains_private_folder(spec, base):
+        what = f"needs the base model, whose folder on {base.claim_name} has a participant's files"
         yield "spec.output", f"{what}; give the base model a folder or a claim of its own"
     if spec.recipe is not None and spec.recipe.freeze_base:
         why = "with recipe.freezeBase, the output is the head on the unchanged base model"
@@ -25,3 +26,10 @@ def find_problems(spec: TrainingSpec, name: str) -> Iterator[tuple[str, str]]:
             yield "spec.output.merge", f"{why}; remove merge"
         if output.dtype != "fp32":
             yield "spec.output.dtype", f"{why}; remove dtype"
+
+
+def _contains_private_folder(spec: TrainingSpec, base: BaseCopy) -> bool:
+    """Whether the base model's folder is, or is above, one that a participant mounts."""
+    top = f"/{base.path or ''}".rstrip("/") + "/"
+    folders = (folder for claim, folder in spec.private_folders if claim == base.claim_name)
+    return any(f"/{folder}/".startswith(top) for folder in folders)

@@ -213,7 +213,7 @@ def _newest_round_samples(rnd: FederatedRound) -> Iterator[Sample]:
         yield "participant_rounds_lost", (name,), lost
     for name, epsilon in rnd.epsilons.items():
         yield "training_epsilon", (name,), epsilon
-    yield "round_quorum_misses", (), status.misses
+    yield "round_quorum_misses", (), status.misses if status.output is None else 0
     for p in participants:
         yield "participant_attempt_failures", (p.name,), p.failures
     missing = dict.fromkeys(out, "Quarantined") | dict.fromkeys(rnd.spec.spent, BUDGET_SPENT)
