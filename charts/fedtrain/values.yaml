@@ -49,8 +49,12 @@ trainingPods:
   # Requests of recipes that set no trainer.resources. Set an amount to 0 to request none.
   recipeRequests: {cpu: 100m, memory: 512Mi}
   # Requests and limits of the pods that run fedtrain's own code, such as the aggregator, unless a
-  # training sets aggregation.resources. Add limits if a ResourceQuota or a policy requires them.
-  aggregationResources: {requests: {cpu: 100m, memory: 256Mi}}
+  # training sets aggregation.resources.
+  aggregationResources:
+    # Resource requests of those pods.
+    requests: {cpu: 100m, memory: 256Mi}
+    # Their limits. Set them if a ResourceQuota or a policy requires them.
+    limits: {}
   # Make the root filesystem of trainers read-only, as that of fedtrain's own pods always is. Scripts
   # can still write to /tmp and /scratch.
   readOnlyRootFilesystem: false

@@ -90,7 +90,10 @@ def test_status_lists_are_atomic_and_only_conditions_are_keyed(definition) -> No
         if node.get("type") == "array":
             expected = "map" if path == ".conditions" else "atomic"
             assert node["x-kubernetes-list-type"] == expected, path
-        assert "default" not in node, path
+        # Only a training has a default, so that Helm and Flux wait until an operator has seen it.
+        assert "default" not in node or (
+            node is status and "observedGeneration" in node["default"]
+        ), path
 
 
 @EACH

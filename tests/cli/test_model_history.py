@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
+from fedoperator.rounds import card_facts
 from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.agent.results import spending
 from fedtrain import export
@@ -189,7 +190,7 @@ def test_the_condition_of_shared_noise_is_on_the_card_and_in_a_later_models_hist
     manifest = json.loads((first / "manifest.json").read_text())
     manifest["measured"] = manifest_builder._record_budget(task)
     (first / "manifest.json").write_text(json.dumps(manifest))
-    for name, source in (("copy", None), ("training", cluster.training)):
+    for name, source in (("copy", None), ("training", card_facts.collect(cluster.training, 1))):
         out = exported(first, tmp_path / name, source)
         stated = read_card(out)[0]["Differential privacy"]
         assert "at most epsilon 3" in stated

@@ -87,7 +87,7 @@ TRAINING = {"metadata": {"generation": 2}, "status": {"observedGeneration": 2}}
         # A change of a training's status alone causes no reconcile.
         (
             "_on_training",
-            {"body": TRAINING, "name": "digits", "uid": "u"},
+            {"body": TRAINING, "name": "digits", "uid": "u", "memo": {}},
             {None: True, "ADDED": True, "MODIFIED": False, "DELETED": True},
         ),
     ],

@@ -62,7 +62,9 @@ def list_problems(document, defaults) -> list:
 
 
 def test_every_pod_gets_the_defaults_and_opts_out_of_consolidation_and_sidecars():
-    pods = build_pods(a_recipe())
+    document = a_recipe()
+    document["spec"]["output"] = {"claimName": "models"}
+    pods = build_pods(document)
     assert set(pods) == set(Role)
     for pod in pods.values():
         spec, labels = pod["spec"], pod["metadata"]["labels"]

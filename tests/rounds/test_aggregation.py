@@ -4,7 +4,6 @@ and participants.
 
 import pytest
 
-from fedoperator.resources import jobs
 from fedoperator.resources.labels import INDEX_ANNOTATION
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import AggregateTask, ParticipantTask, Role, decode_task, encode_task
@@ -39,7 +38,7 @@ def test_by_default_an_aggregation_is_one_pod_that_sums_in_fp32():
     task = workload.task
     assert (task.strategy, task.norm_bound, task.codec) == ({"name": "FedAvg"}, None, None)
     assert (task.precision, task.shards, workload.nodes) == ("Float32", 1, 1)
-    assert container_of(workload)["resources"] == jobs.DEFAULT_RESOURCES
+    assert container_of(workload)["resources"] == {"requests": {"cpu": "100m", "memory": "256Mi"}}
 
 
 def test_shards_are_the_pods_of_one_indexed_job():

@@ -148,9 +148,7 @@ def test_the_deadline_counts_once_for_each_round_and_the_evaluation():
     cluster = training_alone(quorum={"minimum": 1, "deadline": "10m"})
     cluster.mark_ready(cluster.task("north", Role.ALONE))
     cluster.settle().advance_time(minutes=29)
-    assert [i.participant for i in cluster.settle().active_tasks()] == [
-        "north"
-    ]  # the others never started
+    assert len(cluster.settle().active_tasks()) == 3  # the others wait for north to make room
     cluster.advance_time(minutes=2)
     status = cluster.settle().training.status
     assert status.message.endswith("the baseline Alone is missing for east, north, south")

@@ -26,7 +26,8 @@ def play(cluster: SimulatedCluster, **fails_in: range) -> SimulatedCluster:
 
 def test_a_participant_that_failed_in_every_round_is_named_everywhere():
     cluster = play(a_cluster(4, rounds=6, history=2), east=range(9), west=range(2, 9))
-    status, said = cluster.training.status, "Succeeded without east: 6 rounds published"
+    status = cluster.training.status
+    said = "Succeeded without east: 6 rounds published; 6 updates were lost"
     assert console.format_success(cluster.training) == said
     assert next(c.message for c in status.conditions if c.type == "Complete") == said
     assert (cluster.events[-1].reason, cluster.events[-1].message) == ("Succeeded", said)
@@ -63,7 +64,7 @@ def test_the_model_card_names_who_is_missing(tmp_path):
 
 def test_one_accepted_update_is_a_contribution():
     training = play(a_cluster(3), east=range(3)).training
-    assert console.format_success(training) == "Succeeded: 3 rounds published"
+    assert console.format_success(training) == "Succeeded: 3 rounds published; 2 updates were lost"
 
 
 def test_participants_that_selection_skipped_are_told_from_those_that_failed():
@@ -90,7 +91,7 @@ def test_a_removed_participant_is_not_missed_and_keeps_its_contribution_if_it_re
     cluster.fail(cluster.task("west"), Failure.DATA)
     cluster.in_round(2).edit_spec(participants=everybody[:2])
     cluster.in_round(5).edit_spec(participants=everybody[:3])
-    assert play(cluster, east=range(9)).training.status.message == "6 rounds published"
+    assert play(cluster, east=range(9)).training.status.message.startswith("6 rounds published;")
 
 
 def test_nobody_is_named_if_the_earlier_rounds_are_unknown():
@@ -99,7 +100,7 @@ def test_nobody_is_named_if_the_earlier_rounds_are_unknown():
     cluster.rounds[rnd.name] = rnd.replace(
         spec=rnd.spec.replace(contributions=None)
     )  # as 0.2.0 stored it
-    assert play(cluster, east=range(9)).training.status.message == "5 rounds published"
+    assert play(cluster, east=range(9)).training.status.message.startswith("5 rounds published;")
 
 
 def test_a_thousand_participants_take_one_short_line_and_little_status():

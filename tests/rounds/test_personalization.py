@@ -102,6 +102,8 @@ def test_no_participant_delays_it_beyond_the_deadline():
     cluster.mark_ready(cluster.task("south", Role.PERSONALIZE))
     cluster.settle()
     cluster.advance_time(minutes=11)
+    assert [key.participant for key in cluster.settle().active_tasks()] == ["east"]
+    cluster.advance_time(minutes=10)  # east has had a whole deadline since south made room
     cluster.settle()
     states = {t.name: t.state for t in cluster.round(2).status.personalization}
     assert states == {"north": "Reported", "south": "Late", "east": "Late"}

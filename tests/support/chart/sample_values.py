@@ -27,6 +27,8 @@ OTHERWISE: dict[str, Any] = {
     "trainingPods.annotations": {"example.com/note": 'costs "$(HOME)" or $$'},
     "trainingPods.securityAssignedBy": "Platform",
     "trainingPods.recipeRequests": {"cpu": 1, "memory": "4Gi"},
+    "trainingPods.aggregationResources.requests": {"cpu": 1, "memory": "1Gi"},
+    "trainingPods.aggregationResources.limits": {"cpu": 2, "memory": "2Gi"},
     "trainingPods.sharedMemoryPerGpu": "2Gi",
     "trainingPods.allowed.labels": ["team"],
     "trainingPods.allowed.annotations": ["gke-gcsfuse/volumes=true"],
