@@ -61,7 +61,10 @@ def test_the_chart_holds_the_same_definitions_behind_its_switches() -> None:
     documents = list(yaml.safe_load_all(plain))
     for document in documents:
         keep = document["metadata"].pop("annotations")
-        assert keep == {"helm.sh/resource-policy": "keep"}
+        assert keep == {
+            "helm.sh/resource-policy": "keep",
+            "argocd.argoproj.io/sync-options": "Delete=false,Prune=false",
+        }
     assert sorted(documents, key=str) == sorted(DEFINITIONS, key=str)
 
 

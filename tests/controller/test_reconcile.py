@@ -335,7 +335,7 @@ async def test_a_training_that_changed_since_it_was_read_gets_no_write(harness, 
     monkeypatch.setattr(harness.reconciler._cluster, "get_training", read_then_edited)
     with pytest.raises(errors.Conflict):
         await harness.reconcile()
-    assert "status" not in await harness.training()
+    assert (await harness.training())["status"] == {"observedGeneration": 0}  # the default
     assert not await harness.jobs()
 
 

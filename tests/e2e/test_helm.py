@@ -92,6 +92,7 @@ def test_every_command_in_the_notes_of_a_coordinator_and_a_site_runs(image, tmp_
         printed += run_printed(to_send.rstrip() + f" -n {NAMESPACE}")
         trainer = {"image": stack.load_script("05-sites"), "command": ["python", "train.py"]}
         remote = {"participants": [{"name": "north", "site": SITE}], "trainer": trainer}
+        remote["quorum"] = {"deadline": "1h"}
         stack.apply(
             a_short_training("far", image, exchange={"claimName": "fedtrain-sites"}, **remote)
         )

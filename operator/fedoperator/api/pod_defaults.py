@@ -63,6 +63,11 @@ class PodDefaults(StatusModel):
     allowed: Allowed = Allowed()
     release: Release = Release()
 
+    @pydantic.field_validator("aggregation_resources")
+    @classmethod
+    def _drop_empty_limits(cls, resources: Resources) -> Resources:
+        return resources.replace(limits=resources.limits or None)
+
     @classmethod
     def from_json(cls, text: str) -> Self:
         """Read what the chart wrote, which may be nothing. Raises ValueError, naming the value."""
