@@ -8070,7 +8070,7 @@ spec:
                     title: name of a Kubernetes object
                     type: string
                   path:
-                    example: models/base.safetensors
+                    example: releases/first
                     maxLength: 1024
                     minLength: 1
                     pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$

@@ -25,3 +25,7 @@ def test_a_taken_folder_blocks_and_another_one_gets_the_files_of_an_export(tmp_p
     exported = {path.name: path.read_bytes() for path in (tmp_path / "exported").iterdir()}
     assert b"Metric loss" in exported["README.md"]
     assert {name: (out / name).read_bytes() for name in exported} == exported
+
+    again = federation.run("--claim", f"models={volume}", "--claim", f"modles={volume}")
+    assert f"output: {volume}" not in again.stdout
+    assert "no claim modles" in again.stdout + again.stderr

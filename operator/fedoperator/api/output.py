@@ -1,6 +1,8 @@
 """spec.output: where the final model is written, in the format of Transformers and PEFT."""
 
-from typing import Literal
+from typing import Annotated, Literal
+
+from pydantic import Field
 
 from fedoperator.api.base import Model
 from fedoperator.api.field_types import ObjectName, RelativePath
@@ -15,7 +17,9 @@ class Output(Model):
     """PersistentVolumeClaim in the training's namespace. It cannot be the exchange volume, or a
     participant's data, scratch or other volume."""
 
-    path: RelativePath | None = None
+    path: Annotated[RelativePath, Field(json_schema_extra={"example": "releases/first"})] | None = (
+        None
+    )
     """Folder on the claim, which must be missing or empty. Defaults to the training's name."""
 
     merge: bool = False

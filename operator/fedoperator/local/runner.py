@@ -1,6 +1,7 @@
 """The loop of `fedtrain run`: observe the processes, call `decide`, carry out its plan, wait."""
 
 import contextlib
+import json
 import math
 import os
 import shlex
@@ -49,7 +50,7 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.verdicts import by_label
-from fedtrain.contract import Role
+from fedtrain.contract import OUTPUT_RECEIPT_FILE, Role
 
 RESUME_HINT = "rerun the same command to resume"
 _TAKING_TURNS = (
@@ -421,8 +422,8 @@ class Runner:
             own = console.format_local_figures(training, folder, is_short=True)
             places = console.format_answers(training, folder)
             if status.output is not None:
-                place = self._executor.machine.locate_output(status.output.claim_name)
-                places.append(f"output: {place / status.output.path}")
+                volume = self._executor.machine.locate_output(status.output.claim_name)
+                places.append(_describe_output(training, volume / status.output.path))
             places += console.format_details_hint(training, shlex.quote(str(folder.root)))
             result = console.format_result(training, folder.exchange, last, own, places)
             if untested := by_label.describe_untested(status.label_scores):
@@ -494,3 +495,14 @@ class Runner:
         if self._executor.next_poll_at is not None:
             timeouts.append(self._executor.next_poll_at - time.monotonic())
         return max(min(timeouts), _MIN_INTERVAL)
+
+
+def _describe_output(training: Training, folder: Path) -> str:
+    """A finished training is not written again, although --claim may now name another folder."""
+    try:
+        is_there = json.loads((folder / OUTPUT_RECEIPT_FILE).read_bytes())["uid"] == training.uid
+    except (OSError, ValueError, KeyError, TypeError):
+        is_there = False
+    if is_there:
+        return f"output: {folder}"
+    return f"the output was written earlier, and is not in {folder}; use `fedtrain export`"

@@ -193,6 +193,8 @@ class Machine:
                 "some data claims have no local directory; if your script calls data_dir(), add "
                 f"{options}"
             )
+        if unused := sorted(self.claims.keys() - _list_claim_names(spec.to_dict())):
+            yield f"the training has no claim {', '.join(unused)}; check the names after --claim"
         yield from scratch.find_warnings(self.folder, spec, self.claims)
 
     def _base_model_env(self, workload: Workload) -> dict[str, str]:
@@ -330,3 +332,11 @@ def _trainers(spec: TrainingSpec) -> Iterator[tuple[str, TrainerFields]]:
             yield f"participants[{index}].trainer", participant.trainer
     if spec.evaluator is not None and spec.evaluator.trainer is not None:
         yield "evaluation.evaluator.trainer", spec.evaluator.trainer
+
+
+def _list_claim_names(value: object) -> set[str]:
+    """Every claimName in a spec, at any depth."""
+    if isinstance(value, dict):
+        own = {str(value["claimName"])} if "claimName" in value else set()
+        return own | _list_claim_names(list(value.values()))
+    return set().union(*map(_list_claim_names, value)) if isinstance(value, list) else set()

@@ -110,3 +110,6 @@ FETCH_CA_ENV = "FEDTRAIN_FETCH_CA"
 RESERVED_ENV_PREFIXES = ("FEDTRAIN_", "PET_")
 RESERVED_ENV = frozenset({"HOME", "MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE", "LOCAL_RANK"})
 """Environment variables that a user's `env` may not set, in addition to `RESERVED_ENV_PREFIXES`."""
+
+OUTPUT_RECEIPT_FILE = ".fedtrain-output.json"
+"""In the folder of spec.output: says which training and model it is from."""

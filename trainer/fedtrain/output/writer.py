@@ -15,14 +15,14 @@ from pathlib import Path
 
 from fedtrain import export
 from fedtrain.cards import model_card, recipe_file
-from fedtrain.contract import TEMPORARY_PREFIX, Message, OutputTask
+from fedtrain.contract import OUTPUT_RECEIPT_FILE, TEMPORARY_PREFIX, Message, OutputTask
 from fedtrain.errors import ContractError, ExchangeError, is_disk_full
 from fedtrain.files import publication
 
-RECEIPT_FILE = ".fedtrain-output.json"
 CHECKSUMS_FILE = "SHA256SUMS"
 """The digests of the other files, for `sha256sum --check`."""
 
+_CONFIG_FILES = (model_card.ADAPTER_CONFIG, "config.json")
 _WAY_OUT = "or remove spec.output to finish without it"
 
 
@@ -54,7 +54,7 @@ def _is_written(task: OutputTask, target: Path) -> bool:
     publication.refresh_path(target)
     if not os.path.lexists(target) or (target.is_dir() and not any(target.iterdir())):
         return False
-    if publication.read_receipt(target, RECEIPT_FILE) == json.dumps(_build_receipt(task)):
+    if publication.read_receipt(target, OUTPUT_RECEIPT_FILE) == json.dumps(_build_receipt(task)):
         return True
     message = (
         f"{task.path} on the claim {task.claim} already has other files, which are never "
@@ -70,7 +70,9 @@ def _publish(task: OutputTask, model: Path, target: Path, base: str | None) -> N
     staging = target.parent / f"{prefix}{uuid.uuid4().hex}"
     staging.mkdir()
     try:
-        (staging / RECEIPT_FILE).write_text(json.dumps(_build_receipt(task)), encoding="utf-8")
+        (staging / OUTPUT_RECEIPT_FILE).write_text(
+            json.dumps(_build_receipt(task)), encoding="utf-8"
+        )
         _export(task, model, staging, base)
         _seal(staging)
         _move_into_place(task, staging, target)
@@ -90,6 +92,9 @@ def _remove_leftovers(folder: Path, prefix: str) -> None:
 
 def _export(task: OutputTask, model: Path, out: Path, base: str | None) -> None:
     """Do what `fedtrain export` does."""
+    if task.merge and not any((model / name).exists() for name in _CONFIG_FILES):
+        message = "the model is not one of Transformers or PEFT; remove spec.output.merge"
+        raise ContractError("OutputFailed", message)
     if task.merge:
         _merge(task, model, out, base)
     else:
@@ -123,7 +128,7 @@ def _seal(folder: Path) -> None:
         with path.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
             publication.sync(file)
-        if path.name != RECEIPT_FILE:
+        if path.name != OUTPUT_RECEIPT_FILE:
             lines.append(f"{digest}  {path.relative_to(folder)}\n")
     with (folder / CHECKSUMS_FILE).open("w", encoding="utf-8") as checksums:
         checksums.writelines(lines)
@@ -133,7 +138,7 @@ def _seal(folder: Path) -> None:
 
 
 def _move_into_place(task: OutputTask, staging: Path, target: Path) -> None:
-    if not (staging / RECEIPT_FILE).exists():
+    if not (staging / OUTPUT_RECEIPT_FILE).exists():
         # A later attempt has removed the folder, and the export has created it again.
         raise FileNotFoundError(errno.ENOENT, "a later attempt has taken over", str(staging))
     try:
