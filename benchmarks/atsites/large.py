@@ -17,8 +17,8 @@ from benchmarks.operated.process import processor
 from benchmarks.page import Row
 from fedoperator.protocol.chunks import MAX_CHUNK_BYTES
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.transport.chunk_sizing import MAX_CONCURRENT_CHUNKS
+from fedoperator.sites.records import storage
 from fedtrain.contract import MODEL_FILE, RECEIPT_FILE, UPDATE_FILE
 
 MIB, GB = 2**20, 1e9

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
 
 _ROUNDS = 1000  # of each training
 

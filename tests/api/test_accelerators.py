@@ -8,7 +8,7 @@ from fedoperator.api import API_VERSION, rank_warnings
 from fedoperator.api.trainer import Trainer, count_gpus, processes_per_node
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.consent_check import find_violations
+from fedoperator.sites.records.consent.coverage import find_violations
 from fedtrain import contract
 from fedtrain.contract import Role
 from tests.support.api.mistakes.recipes import with_recipe

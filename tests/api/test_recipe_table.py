@@ -108,7 +108,7 @@ COLUMN_ROLES["score"] = "Column with a number."
 row = dataclasses.replace(RECIPES["SFT"], module="fedtrain.recipes.x", columns=(("text", "score"),))
 RECIPES["Regression"] = row
 from fedoperator.api import recipe, trainer
-from fedoperator.sites.recipe_command import RecipeCommand
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 spec = recipe.Recipe(name="Regression", data={"files": ["a"], "columns": {"score": "n"}})
 words = recipe.build_command(spec.name) + spec.build_arguments(None, lora=False)
 print(RecipeCommand.parse(trainer.TrainerFields(command=words)).info is row, *words)

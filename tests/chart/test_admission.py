@@ -12,8 +12,8 @@ import yaml
 
 from fedoperator.api import API_VERSION
 from fedoperator.client.kube import ApiError
-from fedoperator.sites import allowlist, consent_check
 from fedoperator.sites.agent.network import probe_job
+from fedoperator.sites.records.consent import allowlist, coverage
 from fedtrain.contract import Role
 from tests.support.chart.documents import Document
 from tests.support.chart.installed_site import NAME, Hospital, a_backup, try_job, wait_for
@@ -293,7 +293,7 @@ def test_without_an_allowlist_only_the_agents_new_jobs_are_refused(hospital, job
 def is_listed(hospital: Hospital) -> bool:
     """Whether the agent itself finds the consent in the allowlist."""
     document = hospital.owner.read(hospital.owner.resource_path("federatedconsents", NAME))
-    spec = consent_check.parse_consent(NAME, document)[0].spec
+    spec = coverage.parse_consent(NAME, document)[0].spec
     return allowlist.is_listed(hospital.read_allowlist(), document["metadata"], spec)
 
 

@@ -13,6 +13,7 @@ from fedoperator.sites.agent import __main__ as agent
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.network import probe, probe_job
 from fedoperator.sites.agent.runner import workloads
+from fedoperator.sites.records import storage
 from tests.support.chart.documents import CHART, HelmError, only
 from tests.support.chart.installed_site import Hospital
 from tests.support.chart.permissions import granted, used
@@ -74,7 +75,7 @@ def test_an_unusable_proxy_is_refused_without_showing_its_password(helm):
 
 def test_agent_and_chart_use_the_same_names(rendered):
     documents = rendered(VALUES)
-    assert only(documents, "PersistentVolumeClaim", workloads.CLAIM)
+    assert only(documents, "PersistentVolumeClaim", storage.CLAIM)
     assert only(documents, "Service", workloads.SERVICE)
     assert only(documents, "ConfigMap", allowlist.NAME)
 

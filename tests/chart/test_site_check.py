@@ -8,9 +8,9 @@ import pytest
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND, PLURAL
-from fedoperator.sites import allowlist
 from fedoperator.sites.agent.check.stand_in import StandIn
-from fedoperator.sites.consent_check import build_request
+from fedoperator.sites.records.consent import allowlist
+from fedoperator.sites.records.consent.coverage import build_request
 from fedtrain.contract import LEDGER_ENV, Role
 from tests.support.chart.installed_site import GIVE, NAME, Hospital, try_job, wait_for
 from tests.support.sites.offers import NOW, PINNED, an_offer

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from fedoperator.client.volumes import saved_settings
-from fedoperator.sites.agent.runner import workloads
+from fedoperator.sites.records import storage
 from tests.support.chart.documents import only
 from tests.support.chart.site_values import VALUES
 
@@ -13,15 +13,13 @@ pytestmark = pytest.mark.promise
 
 
 def test_helm_keeps_the_claim_with_the_ledger(rendered):
-    claim = only(rendered(VALUES), "PersistentVolumeClaim", workloads.CLAIM)
+    claim = only(rendered(VALUES), "PersistentVolumeClaim", storage.CLAIM)
     assert claim["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
 
 
 def test_the_claim_says_how_to_read_it_without_the_agent(rendered):
     documents = rendered({**VALUES, "imagePullSecrets": [{"name": "pull"}]})
-    annotations = only(documents, "PersistentVolumeClaim", workloads.CLAIM)["metadata"][
-        "annotations"
-    ]
+    annotations = only(documents, "PersistentVolumeClaim", storage.CLAIM)["metadata"]["annotations"]
     settings = json.loads(annotations[saved_settings.ANNOTATION])
     pod = only(documents, "Deployment", "fedtrain-agent")["spec"]["template"]["spec"]
     assert settings["containers"] == [{"name": "agent", "image": pod["containers"][0]["image"]}]

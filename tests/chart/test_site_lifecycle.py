@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from devcluster import apiserver, binaries, played
-from fedoperator.cli.commands.allowlist import sync
+from fedoperator.owner import allowlist_sync
 from tests.support.chart.documents import Document, HelmError
 from tests.support.chart.installed_site import NAME, Hospital, a_backup, try_job, wait_for
 from tests.support.kubectl import Kubectl
@@ -128,7 +128,7 @@ def test_a_site_harms_no_other_jobs_and_keeps_its_limits_whatever_is_deleted(hel
     with played.control_plane([], audit, tmp_path) as cluster:
         hospital = install_released(helm, cluster.kubeconfig, tmp_path)
         owner, kubectl = hospital.owner, hospital.kubectl
-        sync.update(owner)  # a new command line with the old chart
+        allowlist_sync.update(owner)  # a new command line with the old chart
         assert read_images(hospital) == {NAME: PINNED, "bare.hospital-a": PINNED}
         job = hospital.make_job()
         hospital.upgrade()

@@ -21,7 +21,7 @@ from fedoperator.sites.agent import namespace_cache
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.network import check, probe, probe_job
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
-from fedoperator.sites.consent_check import parse_consent
+from fedoperator.sites.records.consent.coverage import parse_consent
 from fedtrain.contract import Message
 from tests.support.chart.installed_site import NAME, Hospital, try_job, wait_for
 from tests.support.controller import job_statuses

@@ -7,8 +7,8 @@ import pytest
 from safetensors.numpy import save_file
 
 from fedoperator.rounds import card_facts
-from fedoperator.sites.agent.ledger.location import Location
-from fedoperator.sites.agent.results import spending
+from fedoperator.sites.records.ledger import spending
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain import export
 from fedtrain.aggregation import manifest_builder
 from fedtrain.aggregation.storage.checkpoint_import import import_model

@@ -12,7 +12,7 @@ import yaml
 from fedoperator.cli import main
 from fedoperator.local import validation
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
+from fedoperator.sites.records import storage
 from fedtrain.privacy import accounting, ledger
 from tests.support.api.mistakes.privacy import BUDGET
 

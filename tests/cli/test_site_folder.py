@@ -11,7 +11,7 @@ from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.results.history import Entry, History
+from fedoperator.sites.records.results.history import Entry, History
 from tests.support.resident_logs import tasks
 from tests.support.sites.offers import NOW, an_offer
 

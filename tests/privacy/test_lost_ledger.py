@@ -17,9 +17,10 @@ from fedoperator.local import ledgers
 from fedoperator.rounds.observed import Failure, Problem
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import privacy_ledgers, storage
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.ledger import copies
-from fedoperator.sites.audit import log, sentences
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.audit import log, sentences
 from fedtrain.aggregation.storage.earlier_model import copy_model
 from fedtrain.contract import ContinueTask, describe_budget
 from fedtrain.contract.spending import PrivateTraining

@@ -9,7 +9,7 @@ from fedoperator.protocol.announcement import Announcement
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent import early_requests
-from fedoperator.sites.consent_check import build_request
+from fedoperator.sites.records.consent.coverage import build_request
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import SimulatedCluster, a_spec, a_training, sealed
 from tests.support.rounds.simulator import sharing_noise as shared

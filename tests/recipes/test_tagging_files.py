@@ -10,7 +10,7 @@ import unicodedata
 
 import pytest
 
-from fedoperator.sites.agent.check.findings import describe_records
+from fedoperator.sites.records.trial.findings import describe_records
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions, prepare_splits
 from fedtrain.recipes.token_classification.encoder import TagEncoder

@@ -10,10 +10,10 @@ from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.roster_terms import RosterTerms, read_terms
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import consent_check
-from fedoperator.sites.agent.consent import cluster_store, prompt
+from fedoperator.sites.agent.consent import cluster_store
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.steps import Action, TaskState, next_step
+from fedoperator.sites.records.consent import coverage, prompt, specs
 from fedtrain.contract import Role
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
@@ -45,7 +45,7 @@ def test_a_consent_covers_every_round_of_what_it_was_asked():
     consent = a_consent(a_shared_offer())
     assert consent.spec.allow.shared_noise.to_dict() == {"sampleRate": 0.25, "rounds": 60}
     for task in ({}, {"round": 60}, {"role": Role.EVALUATE, "sealing": None}):
-        assert consent_check.find_violations(consent, a_shared_offer(**task), NOW) == []
+        assert coverage.find_violations(consent, a_shared_offer(**task), NOW) == []
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_a_consent_covers_every_round_of_what_it_was_asked():
     ],
 )
 def test_a_change_asks_again(task, field):
-    found = consent_check.find_violations(a_consent(a_shared_offer()), a_shared_offer(**task), NOW)
+    found = coverage.find_violations(a_consent(a_shared_offer()), a_shared_offer(**task), NOW)
     assert [message.partition(":")[0] for message in found] == [field]
 
 
@@ -69,21 +69,21 @@ def test_a_change_asks_again(task, field):
 def test_a_consent_without_shared_noise_never_covers_it(allow):
     consent = a_consent(a_shared_offer(shared_noise=None), **allow)
     assert "sharedNoise" not in consent.to_object()["spec"]["allow"]
-    (found,) = consent_check.find_violations(consent, a_shared_offer(), NOW)
+    (found,) = coverage.find_violations(consent, a_shared_offer(), NOW)
     assert found.startswith("sharedNoise: ")
 
 
 @pytest.mark.parametrize("field", ["budget", "roster"])
 def test_a_consent_to_shared_noise_covers_nothing_without_a_budget_or_roster(field):
     consent = a_consent(a_shared_offer(), **{field: None})
-    (found,) = consent_check.find_violations(consent, a_shared_offer(), NOW)
+    (found,) = coverage.find_violations(consent, a_shared_offer(), NOW)
     assert found.startswith(f"{field}: ")
 
 
 def test_a_released_consent_does_not_cover_it():
     consent = FileConsentStore(RELEASED).read("column.north")
     budget = consent.spec.allow.budget.to_dict() | {"rounds": 60}
-    found = consent_check.find_violations(consent, a_shared_offer(budget=budget), NOW)
+    found = coverage.find_violations(consent, a_shared_offer(budget=budget), NOW)
     assert any(message.startswith("sharedNoise: ") for message in found)
 
 
@@ -100,7 +100,7 @@ def test_a_released_consent_does_not_cover_it():
 def test_nobody_is_asked_about_invalid_settings(task):
     offer = Offer.from_document(a_shared_offer(**task).to_document())
     with pytest.raises(InvalidOffer, match="sharedNoise"):
-        consent_check.build_request(offer)
+        coverage.build_request(offer)
 
 
 def ask(tmp_path, terms, **task):
@@ -108,7 +108,7 @@ def ask(tmp_path, terms, **task):
     store = FileConsentStore(tmp_path / "consents", roster=terms and ROSTER, terms=terms)
     store.check(a_shared_offer(**task), NOW)
     consent = store.read(NAME)
-    lines = prompt.format_request(consent, prompt.allow_spec(consent, NOW), "hospital-a")
+    lines = prompt.format_request(consent, specs.allow_spec(consent, NOW), "hospital-a")
     return " ".join(" ".join(lines).split())
 
 
@@ -159,7 +159,7 @@ def test_it_says_that_models_without_noise_stay_at_the_site(tmp_path, shared_noi
 
 def test_it_does_not_promise_that_for_a_released_agent():
     consent = FileConsentStore(RELEASED).read("column.north")
-    spec = prompt.allow_spec(consent, NOW)
+    spec = specs.allow_spec(consent, NOW)
     assert spec.allow.budget is not None
     assert "Personalize" in spec.allow.roles
     assert "results stay" not in " ".join(prompt.format_request(consent, spec, "north"))

@@ -15,8 +15,9 @@ import numpy as np
 import pytest
 
 from benchmarks.harness.sealed_federation import UID
-from fedoperator.sites.agent import privacy_ledgers, storage
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.records import storage
 from fedtrain.contract import LEDGER_ENV, ROOT_ENV, UPDATE_FILE, training_folder
 from fedtrain.privacy import accounting, ledger
 from tests.support.privacy import forks

@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks.harness.coordinator import until
 from fedoperator.runtime import processes
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import (
     IDENTITY_ENV,
     ROOT_ENV,

@@ -10,12 +10,13 @@ from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import actions, storage
+from fedoperator.sites.agent import actions
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import Action, TaskState, next_step
-from fedoperator.sites.audit import log
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.audit import log
 from fedtrain import contract
 from fedtrain.contract import Exit, Receipt, Role
 from tests.support.sites.offers import NOW, an_offer

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.sites.agent.check import findings
+from fedoperator.sites.records.trial import findings
 from fedtrain.privacy import ledger
 from tests.support.sites.agent import agent, reason
 from tests.support.sites.checks import list_leftovers, make_identity, read_consent, run_check

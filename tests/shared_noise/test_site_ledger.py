@@ -12,10 +12,11 @@ from safetensors.numpy import save_file
 
 from fedoperator.api.consent import SiteSettings
 from fedoperator.cli import main
-from fedoperator.sites.agent import audit_recorder, privacy_ledgers, storage
+from fedoperator.sites.agent import audit_recorder, privacy_ledgers
 from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.agent.results import spending
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.ledger import overview, spending
 from fedtrain.contract import IDENTITY_ENV, RECEIPT_FILE, UPDATE_FILE, Receipt
 from fedtrain.errors import DataError
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
@@ -272,7 +273,7 @@ def test_the_owner_reads_both_totals_everywhere(site, capsys):
     page = read_text(write_file(site.root), "privacy")
     assert f"Epsilon {first} Shared noise" in page
     assert f"your own noise gives epsilon {second}" in page
-    for text in shown, card, privacy_ledgers.describe(site.folder)["default"]:
+    for text in shown, card, overview.describe(site.folder)["default"]:
         assert text.index(f"epsilon {first}") < text.index(f"epsilon {second}")
         assert "before 0.3.0. " not in text
     assert f"{first} (shared noise)" in shown

@@ -8,7 +8,7 @@ import yaml
 
 from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands, processes
-from fedoperator.sites.audit import decisions, log
+from fedoperator.sites.records.audit import decisions, log
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster

@@ -11,8 +11,8 @@ from fedoperator.api.consent import ConsentSpec
 from fedoperator.api.site import SENT_TRAINER_FIELDS
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.protocol.offers import InvalidOffer, Offer, Progress
-from fedoperator.sites import consent_check as consents
-from fedoperator.sites.consent_check import Consent, build_request, find_violations
+from fedoperator.sites.records.consent import coverage as consents
+from fedoperator.sites.records.consent.coverage import Consent, build_request, find_violations
 from fedtrain.contract import Exit, ParticipantTask, Role
 from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
 

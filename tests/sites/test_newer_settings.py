@@ -11,7 +11,7 @@ from fedoperator.api import recipe
 from fedoperator.protocol.offers import VERSION, Offer
 from fedoperator.rounds import old_image
 from fedoperator.rounds.observed import Problem
-from fedoperator.sites.agent.consent.recipe_text import describe_rows
+from fedoperator.sites.records.consent.recipe_text import describe_rows
 from tests.support.releases import unpack_release
 from tests.support.sites.offers import a_consent, an_offer
 

@@ -15,8 +15,8 @@ from fedoperator.api.consent import Person
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.workloads import build_process_workload
-from fedoperator.sites.audit import decisions
-from fedoperator.sites.recipe_command import find_person
+from fedoperator.sites.records.audit import decisions
+from fedoperator.sites.records.consent.recipe_command import find_person
 from tests.support.sites.offers import NOW
 
 pytestmark = pytest.mark.promise

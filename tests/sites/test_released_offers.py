@@ -11,7 +11,7 @@ import pytest
 
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.consent_check import Consent, consent_name, find_violations
+from fedoperator.sites.records.consent.coverage import Consent, consent_name, find_violations
 from tests.support.releases import LATEST, unpack_release
 from tests.support.sites import example_work
 from tests.support.sites.offers import NOW

@@ -15,8 +15,8 @@ from safetensors.numpy import load_file
 from benchmarks.harness.coordinator import PATHS, coordinating, until
 from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands
-from fedoperator.sites import results
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.records.ledger.location import Location
+from fedoperator.sites.records.results import final_models
 from fedtrain.privacy import ledger
 from tests.support.releases import LATEST, RELEASES, unpack_release
 from tests.support.sealing_commands import ABOUT, command
@@ -135,7 +135,7 @@ def test_a_training_runs_to_its_end(agent: str, gateway: str, tmp_path: Path) ->
     (final,) = tmp_path.glob(f"out/exchange/tiny-*/global/{ROUNDS}/[0-9]*/model.safetensors")
     weights = load_file(final)["w"]
     np.testing.assert_allclose(weights, np.linspace(0, ROUNDS, 20_000), atol=0.2)
-    stored = results.list_results(tmp_path / "north")
+    stored = final_models.list_results(tmp_path / "north")
     if agent == BEFORE_PATCHES:  # it knows neither patches nor final models
         assert "round 2: north fetches the global model" in said
         assert stored == []

@@ -16,8 +16,7 @@ from safetensors.numpy import load_file
 from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands, processes
-from fedoperator.sites import results
-from fedoperator.sites.agent.results import lines
+from fedoperator.sites.records.results import final_models, lines
 from tests.support.hf_mirror import OLD, Mirror
 from tests.support.sites.agent import SCRIPT
 from tests.support.tiers import for_release
@@ -116,7 +115,7 @@ def hospital(tmp_path: Path) -> Iterator[Hospital]:
 def test_a_site_gets_the_model_with_its_own_figures(hospital: Hospital) -> None:
     evaluation = {"by": "Participants", "baselines": ["Initial", "Alone"]}
     assert hospital.train(SCRIPT, {"rounds": 2, "evaluation": evaluation}) == 0
-    (result,) = results.list_results(hospital.out)
+    (result,) = final_models.list_results(hospital.out)
     np.testing.assert_array_equal(load_file(result / "model.safetensors")["w"], np.full(1000, 2))
     assert "| loss | north | 0 | 4 | 4 |" in (result / "README.md").read_text()
     until(lambda: lines.OFFLINE in hospital.said, 60)
@@ -132,7 +131,7 @@ def test_a_site_only_evaluates_without_rounds(hospital: Hospital, capfd) -> None
     until(lambda: "it only evaluated a model" in hospital.said, 60)
     consent = yaml.safe_load((hospital.out / "consents" / "digits.north.yaml").read_text())
     assert consent["spec"]["allow"]["roles"] == ["Init", "Evaluate"]
-    assert results.list_results(hospital.out) == []
+    assert final_models.list_results(hospital.out) == []
 
 
 @for_release
@@ -140,7 +139,7 @@ def test_a_site_hears_that_a_training_has_failed(hospital: Hospital) -> None:
     assert hospital.train(SCRIPT.replace("rnd.submit", "dict"), {"rounds": 1}) != 0
     until(lambda: lines.OFFLINE in hospital.said, 60)
     assert hospital.said.count("digits has failed in round 1") == 1
-    assert results.list_results(hospital.out) == []
+    assert final_models.list_results(hospital.out) == []
 
 
 @for_release
@@ -161,7 +160,7 @@ def test_an_adapter_opens_and_merges_offline(hospital: Hospital, tmp_path: Path)
         assert hospital.train(LORA_SCRIPT, spec, **hub) == 0
     finally:
         mirror.stop()
-    (result,) = results.list_results(hospital.out)
+    (result,) = final_models.list_results(hospital.out)
     assert "base_model: org/tiny" in (result / "README.md").read_text()
 
     def export(name: str, *options: str) -> Path:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites import script_digests
-from fedoperator.sites.script_digests import ScriptScanner
+from fedoperator.sites.records.consent import script_digests
+from fedoperator.sites.records.consent.script_digests import ScriptScanner
 
 pytestmark = pytest.mark.promise
 

@@ -14,7 +14,7 @@ from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.report import forms, training_list
 from fedoperator.report.answers import protection
 from fedoperator.rounds import continuation, result_parsing
-from fedoperator.sites.agent.consent import request_text
+from fedoperator.sites.records.consent import request_text
 from fedoperator.tracking import run_data
 from fedtrain import contract, launch
 from fedtrain.cards import model_card

@@ -61,6 +61,8 @@ MEMBERS_LIMIT = 1000
 SCRIPTS_LIMIT = 500
 """Largest number of files whose digests a FederatedConsent holds."""
 
+TRIAL_TIME_LIMIT = "10m"
+
 NO_ROSTER = "none"
 """The value of status.context.siteRoster at a site that has accepted no roster."""
 
@@ -347,7 +349,7 @@ class CheckRequest(Model):
     give: SiteSettings = SiteSettings()
     """What the trial gets, in place of spec.give. Its scratch and ledger are always temporary."""
 
-    time_limit: Duration = "10m"
+    time_limit: Duration = TRIAL_TIME_LIMIT
     """How long the script may run."""
 
     share: bool = False

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api import base
-from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
 
 Commands = Any
 """argparse's subparsers, which have no public type."""
@@ -114,9 +113,8 @@ def parse_claim(text: str) -> tuple[str, Path]:
 
 
 def parse_name(text: str) -> str:
-    if len(text) > NAME_LIMIT or not re.fullmatch(NAME_PATTERN, text):
-        hint = f"use at most {NAME_LIMIT} lower-case letters, digits and -"
-        raise argparse.ArgumentTypeError(f"{text!r} is not a valid name; {hint}")
+    if mistake := base.check_name(text):
+        raise argparse.ArgumentTypeError(mistake)
     return text
 
 

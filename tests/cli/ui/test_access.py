@@ -17,8 +17,8 @@ import yaml
 from benchmarks.harness.certificates import a_certificate
 from devcluster.ports import free_ports
 from fedoperator.cli import main
-from fedoperator.cli.commands.consent import request_form
 from fedoperator.cli.commands.ui import guard, server, target
+from fedoperator.owner.form import request_form
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.consent_answers import NAME

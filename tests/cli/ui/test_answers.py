@@ -8,16 +8,17 @@ import pytest
 from fedoperator.api import recipe
 from fedoperator.api.consent import CheckReport, ConsentSpec, MetricsFilter
 from fedoperator.cli import main
-from fedoperator.cli.commands.consent import choices, request_form
-from fedoperator.cli.commands.site.page.reader import FolderReader
-from fedoperator.cli.commands.ui.site import Site
 from fedoperator.common.errors import UsageError
+from fedoperator.owner import choices
+from fedoperator.owner.actions import Site
+from fedoperator.owner.form import request_form
+from fedoperator.owner.state.reader import FolderReader
 from fedoperator.report.forms import Live
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.consent.scripts import SiteScripts
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.consent.script_digests import SiteScripts
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 

@@ -14,7 +14,7 @@ from benchmarks.harness.coordinator import until
 from devcluster.ports import free_ports
 from fedoperator.cli import main
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.audit import formats, log
+from fedoperator.sites.records.audit import formats, log
 from tests.support.browser import overflow
 from tests.support.sites.clinic import SCRIPT, Clinic
 from tests.support.sites.consent_answers import answers

@@ -4,9 +4,9 @@ import pytest
 from playwright.sync_api import expect
 
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.context import Coordinator
-from fedoperator.sites.agent.consent.roster_check import IdentityFolder
+from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedtrain.contract import ROSTER_FILE
 from fedtrain.identity.credentials import ParticipantIdentity, format_fingerprint, write_identity
 from fedtrain.identity.keys import SecretKey
@@ -52,7 +52,7 @@ def invite(site, *, is_swapped=False):
 def test_page_and_terminal_name_the_members_of_the_roster_once_it_is_accepted(site):
     def check_views(*parts: str) -> None:
         consent = site.consents.read(NAME)
-        lines = prompt.format_request(consent, prompt.allow_spec(consent, NOW), "the site")
+        lines = prompt.format_request(consent, specs.allow_spec(consent, NOW), "the site")
         for said in (" ".join(" ".join(lines).split()), page.read().partition("exact terms")[0]):
             assert [part for part in parts if part not in said] == []
 

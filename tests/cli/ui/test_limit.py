@@ -7,8 +7,8 @@ import pytest
 from fedoperator.cli.main import main
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.ledger import location
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.ledger import location, overview
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage
 from tests.support.sites.owner_page import NAME, SEALING, site
@@ -68,7 +68,7 @@ def test_a_lost_ledger_is_settled(site, action, spent):
     site.restart()
     site.allow(work := offer(**SECOND))
     refusals = site.consents.read(NAME).status.refusals
-    assert privacy_ledgers.read_missing([f"args: {one}" for one in refusals]) is None
+    assert overview.read_missing([f"args: {one}" for one in refusals]) is None
     OwnerPage(site.root).press(action)
     assert site.known.epsilon(1e-5) == pytest.approx(spent, abs=0.01)
     assert not site.consents.check(work, NOW).unmet

@@ -3,8 +3,8 @@
 import pytest
 
 from fedoperator.api.consent import CheckReport
-from fedoperator.cli.commands.consent.request_form import FieldError
-from fedoperator.sites.audit import log
+from fedoperator.owner.form.request_form import FieldError
+from fedoperator.sites.records.audit import log
 from tests.support.sites.offers import NOW, PINNED
 from tests.support.sites.owner_forms import OwnerPage, a_ticket_recipe, write_tickets
 from tests.support.sites.owner_page import NAME, UID, site

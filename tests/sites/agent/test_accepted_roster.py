@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.agent.consent import prompt, roster_check
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records.consent import prompt, roster_check, specs
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
@@ -45,5 +45,5 @@ def test_a_new_roster_is_taken_up_and_a_broken_file_is_not(tmp_path: Path) -> No
 def test_the_question_warns_of_a_roster_that_the_site_will_refuse(tmp_path, own, wanted) -> None:
     consents = FileConsentStore(tmp_path / "consents", roster=own)
     consent = consents.check(an_offer({"roster": wanted}), NOW).consent
-    lines = prompt.format_request(consent, prompt.allow_spec(consent, NOW), "a")
+    lines = prompt.format_request(consent, specs.allow_spec(consent, NOW), "a")
     assert ("will run nothing" in " ".join(" ".join(lines).split())) == (own != wanted)

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.consent_check import consent_name
+from fedoperator.sites.records.consent import specs
+from fedoperator.sites.records.consent.coverage import consent_name
 from tests.support.sites.offers import an_offer
 
 pytestmark = pytest.mark.promise
@@ -17,7 +17,7 @@ def test_an_expired_consent_is_renewed_and_a_refusal_holds(tmp_path: Path) -> No
     consents = FileConsentStore(tmp_path / "consents", allow_all=True)
     offer, name, now = an_offer(), consent_name(an_offer()), datetime.now(UTC)
     assert not consents.check(offer, now).violations
-    consents.save(name, prompt.allow_spec(consents.read(name), datetime(2020, 1, 1, tzinfo=UTC)))
+    consents.save(name, specs.allow_spec(consents.read(name), datetime(2020, 1, 1, tzinfo=UTC)))
     assert not consents.check(offer, now).violations
-    consents.save(name, prompt.refuse_spec(consents.read(name)))
+    consents.save(name, specs.refuse_spec(consents.read(name)))
     assert consents.check(offer, now).is_final

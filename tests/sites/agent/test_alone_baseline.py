@@ -7,8 +7,8 @@ import pytest
 import yaml
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.agent.consent import prompt
-from fedoperator.sites.consent_check import find_violations
+from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.coverage import find_violations
 from fedtrain.contract import Role, output_folder
 from tests.support.sites.example import Example
 from tests.support.sites.offers import NOW, a_consent, an_offer
@@ -25,7 +25,7 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     (refusal,) = find_violations(earlier, offer, NOW)
     assert refusal.startswith("roles: the request is for Alone")
     asked = earlier.with_request(offer, NOW, [refusal])
-    answer = prompt.allow_spec(asked, NOW + prompt.DEFAULT_VALIDITY)
+    answer = specs.allow_spec(asked, NOW + specs.DEFAULT_VALIDITY)
     text = "\n".join(prompt.format_request(asked, answer, "hospital-a"))
     assert "Alone: the site may repeat all rounds" in text
     assert refusal in " ".join(text.split())  # the question wraps long lines

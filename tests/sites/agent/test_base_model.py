@@ -20,6 +20,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.models import base_models
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.records import base_cache
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.base_model_files import FILES, MIB, read_files
@@ -57,7 +58,7 @@ def fetch(coordinator: Coordinator, work: OfferedTask, out: Path, url: str = "")
     client.run_in_thread(
         lambda: base_models.fetch(client, offer, work.base_files, RunDir(out))
     ).result(60)
-    return out / base_models.subpath(offer.base.digest)
+    return out / base_cache.subpath(offer.base.digest)
 
 
 def arriving(work: OfferedTask, out: Path) -> Path:
@@ -140,7 +141,7 @@ def test_an_index_may_lead_only_to_the_models_safetensors(
         return
     with pytest.raises(InvalidOffer, match="not a shard"):
         fetch(coordinator, work, tmp_path)
-    assert list(base_models.list_cached(RunDir(tmp_path))) == []
+    assert list(base_cache.list_cached(RunDir(tmp_path))) == []
 
 
 def test_an_unfinished_download_is_deleted_after_a_day_without_its_offer(
@@ -204,7 +205,7 @@ def read_log(agent: Agent, offer: Offer) -> str:
 def test_a_damaged_copy_costs_one_download_and_no_attempt(agent: Agent, relay: Relay) -> None:
     coordinator = agent.coordinator
     base, model = coordinator.base(FILES), coordinator.model()
-    weights = agent.out / base_models.subpath(base.digest) / "model.safetensors"
+    weights = agent.out / base_cache.subpath(base.digest) / "model.safetensors"
 
     def train(number: int) -> int:
         """Let the site train, and return how often it has downloaded the base model so far."""

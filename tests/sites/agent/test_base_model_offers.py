@@ -8,10 +8,10 @@ import pytest
 
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import InvalidOffer, Offer
-from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.base import check_base_copy
-from fedoperator.sites.consent_check import Consent, build_request, find_violations
 from fedoperator.sites.gateway.base_models import BaseModels
+from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.coverage import Consent, build_request, find_violations
 from tests.support.sites.offers import BASE, NOW, a_consent, an_offer
 
 pytestmark = pytest.mark.promise
@@ -62,7 +62,7 @@ def test_the_question_shows_name_commit_and_size() -> None:
     def shown(offer: Offer) -> str:
         consent = Consent(name="digits.hospital-a").with_request(offer, NOW, [])
         return "\n".join(
-            prompt.format_request(consent, prompt.allow_spec(consent, NOW), "hospital-a")
+            prompt.format_request(consent, specs.allow_spec(consent, NOW), "hospital-a")
         )
 
     assert all(word in shown(with_base()) for word in (BASE.hub, BASE.commit, "2 KiB"))

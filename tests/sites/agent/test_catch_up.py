@@ -11,7 +11,7 @@ from benchmarks.harness.coordinator import until
 from benchmarks.harness.relay import Relay
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
+from fedoperator.sites.records import storage
 from fedtrain import contract, verify
 from tests.support.sites.agent import SCRIPT, Agent, agent, over
 from tests.support.sites.patched_models import PatchedModels

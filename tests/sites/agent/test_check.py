@@ -16,7 +16,7 @@ from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.protocol import filler
 from fedoperator.runtime.gateway import site_status_file
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
 from fedtrain.contract import Role
 from fedtrain.files import model_config
 from tests.support.sites.agent import SCRIPT, agent, over, reason

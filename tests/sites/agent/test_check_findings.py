@@ -3,7 +3,7 @@
 import pytest
 
 from fedoperator.api.consent import Person
-from fedoperator.sites.agent.check import findings
+from fedoperator.sites.records.trial import findings
 from fedtrain.privacy import accounting
 
 pytestmark = pytest.mark.promise

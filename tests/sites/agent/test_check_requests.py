@@ -10,7 +10,7 @@ from fedoperator.cli import main
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.check.checks import Checks
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.consent_check import build_request
+from fedoperator.sites.records.consent.coverage import build_request
 from tests.support.sites.consent_answers import NAME
 from tests.support.sites.offers import NOW, an_offer
 

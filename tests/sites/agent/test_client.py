@@ -17,7 +17,6 @@ from benchmarks.harness.coordinator import Coordinator, coordinating, until
 from benchmarks.harness.relay import Proxy, Tunnel
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
-from fedoperator.sites.agent.transport import connection
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import (
     CertificateExpired,
@@ -30,6 +29,7 @@ from fedoperator.sites.agent.transport.errors import (
 )
 from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.agent.transport.retry_pacing import Pacer
+from fedoperator.sites.gateway_url import parse_address
 
 pytestmark = pytest.mark.processes
 SITE = "idle"
@@ -232,7 +232,7 @@ def test_a_request_goes_through_the_proxy_of_a_company(
             proxy = f"127.0.0.1:{tunnel.port}"
             monkeypatch.setenv("https_proxy", f"anna:p%40ss@{proxy}")
             monkeypatch.setenv("no_proxy", "intern.test")
-            address = connection.parse_address("https://fed.test")
+            address = parse_address("https://fed.test")
             client = a_client(coordinator, address.url, certificate)
             assert client.request("GET", "offers")["work"] == {}
             with pytest.raises(GatewayUntrusted, match=f"issued by '{CA}'"):

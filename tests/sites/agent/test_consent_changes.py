@@ -11,11 +11,11 @@ from fedoperator.api import recipe
 from fedoperator.api.consent import ConsentSpec, Permissions
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.agent.consent import changes, earlier, layout, script_changes
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.consent.script_copies import FILE_LIMIT, ScriptCopies
-from fedoperator.sites.agent.consent.scripts import SiteScripts
-from fedoperator.sites.consent_check import Consent, consent_name
+from fedoperator.sites.records.consent import changes, earlier, layout, script_changes
+from fedoperator.sites.records.consent.coverage import Consent, consent_name
+from fedoperator.sites.records.consent.script_copies import FILE_LIMIT, ScriptCopies
+from fedoperator.sites.records.consent.script_digests import SiteScripts
 from tests.support.sites.consent_answers import NAME, answers, on_a_terminal
 from tests.support.sites.offers import NOW, a_consent, an_offer
 

@@ -11,8 +11,8 @@ import yaml
 
 from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.agent.consent import file_store, yaml_file
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records.consent import yaml_file
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
@@ -150,7 +150,7 @@ def test_a_deleted_file_withdraws_the_consent(
     # The consent stays valid for a moment, because an editor may be replacing the consent file.
     assert consents.check(an_offer(), NOW).violations == []
     assert not file_of(consents).exists()
-    monkeypatch.setattr(file_store, "EDIT_GRACE", 0.0)
+    monkeypatch.setattr("fedoperator.sites.records.consent.folder.EDIT_GRACE", 0.0)
     assert len(consents.check(an_offer(), NOW).violations) == 1
     assert document_of(consents)["status"]["state"] == "Asked"
 

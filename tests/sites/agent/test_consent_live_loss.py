@@ -8,11 +8,11 @@ import yaml
 
 from fedoperator.api.consent import MetricsFilter, RequestContext
 from fedoperator.cli import main
-from fedoperator.cli.commands.consent import request_form
-from fedoperator.cli.commands.site.page.reader import FolderReader
-from fedoperator.cli.commands.ui import site as ui
-from fedoperator.sites.agent.consent import earlier, request_text, yaml_file
-from fedoperator.sites.audit import decisions, sentences
+from fedoperator.owner import actions as ui
+from fedoperator.owner.form import request_form
+from fedoperator.owner.state.reader import FolderReader
+from fedoperator.sites.records.audit import decisions, sentences
+from fedoperator.sites.records.consent import earlier, request_text, yaml_file
 from tests.support.sites.audit_logs import Site, read_entries
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, a_consent, an_offer

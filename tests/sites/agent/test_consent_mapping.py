@@ -10,18 +10,17 @@ from fedoperator.api import recipe
 from fedoperator.api.consent import CheckReport, ConsentSpec, SiteSettings
 from fedoperator.api.training import Security
 from fedoperator.cli import main
-from fedoperator.cli.commands.consent import request_form
+from fedoperator.owner.form import request_form
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import jobs
-from fedoperator.sites import recipe_command
 from fedoperator.sites.agent import audit_recorder
-from fedoperator.sites.agent.check import findings
-from fedoperator.sites.agent.consent import comparison, prompt, yaml_file
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner import workloads
-from fedoperator.sites.audit import decisions, formats
-from fedoperator.sites.consent_check import build_request
-from fedoperator.sites.recipe_command import RecipeCommand
+from fedoperator.sites.records.audit import decisions, formats
+from fedoperator.sites.records.consent import comparison, prompt, recipe_command, specs, yaml_file
+from fedoperator.sites.records.consent.coverage import build_request
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand
+from fedoperator.sites.records.trial import findings
 from fedtrain.contract import RECIPES
 from fedtrain.recipes.training.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
@@ -70,7 +69,7 @@ def run_as_job(offer: Offer, give: SiteSettings) -> list[str]:
 
 def show_request(consents: FileConsentStore, offer: Offer, **changes) -> str:
     found = consents.check(offer, NOW).consent
-    spec = prompt.allow_spec(found, NOW)
+    spec = specs.allow_spec(found, NOW)
     spec = ConsentSpec.model_validate(spec.to_dict() | changes)
     compared = comparison.build(found, spec, found, None)
     return " ".join(" ".join(prompt.format_request(found, spec, "a", comparison=compared)).split())
@@ -319,7 +318,7 @@ def test_a_long_list_of_labels_is_shortened_and_stays_text(consents) -> None:
 
     def format_request(count):
         found = consents.check(a_recipe(labels=labels[:count]), NOW).consent
-        return prompt.format_request(found, prompt.allow_spec(found, NOW), "a")
+        return prompt.format_request(found, specs.allow_spec(found, NOW), "a")
 
     short, lines = format_request(12), format_request(1000)
     assert len(lines) <= len(short) + 1

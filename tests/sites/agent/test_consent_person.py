@@ -12,22 +12,23 @@ from fedoperator.api.consent import Person, SiteSettings
 from fedoperator.api.trainer import EnvVar
 from fedoperator.api.training import Security
 from fedoperator.cli import main
-from fedoperator.cli.commands.consent import request_form
+from fedoperator.owner.form import request_form
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import jobs
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import audit_recorder, storage
-from fedoperator.sites.agent.consent import earlier, prompt, yaml_file
+from fedoperator.sites.agent import audit_recorder
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.ledger.copies import LedgerCopies
 from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.agent.runner.resident import ResidentRunner
-from fedoperator.sites.audit import decisions, formats
-from fedoperator.sites.recipe_command import NOT_A_RECIPE, RecipeCommand
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.audit import decisions, formats
+from fedoperator.sites.records.consent import earlier, prompt, specs, yaml_file
+from fedoperator.sites.records.consent.recipe_command import NOT_A_RECIPE, RecipeCommand
 from fedtrain.contract import HUB_ENV
 from fedtrain.recipes.training.settings import parse_arguments
 from tests.support.sites.consent_answers import NAME, answers
@@ -249,7 +250,7 @@ def test_the_audit_log_has_the_answer_and_the_command_that_ran(consents, monkeyp
 
 def show_request(consents: FileConsentStore, offer: Offer, on_cluster=False, **give) -> str:
     found = consents.check(offer, NOW).consent
-    spec = prompt.allow_spec(found, NOW).replace(give=SiteSettings(**give))
+    spec = specs.allow_spec(found, NOW).replace(give=SiteSettings(**give))
     return " ".join(
         " ".join(prompt.format_request(found, spec, "a", on_cluster=on_cluster)).split()
     )

@@ -13,10 +13,10 @@ from fedoperator.api import recipe
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.roster_terms import RosterTerms
-from fedoperator.sites.agent.consent import layout, prompt
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent import layout, prompt, specs
+from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import Role
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
@@ -42,7 +42,7 @@ def rows_of(lines: list[str]) -> dict[str, str]:
 def question(consents: FileConsentStore, offer: Offer) -> list[str]:
     consents.check(offer, NOW)
     consent = consents.read(NAME)
-    return prompt.format_request(consent, prompt.allow_spec(consent, NOW), "a", flags="--out x")
+    return prompt.format_request(consent, specs.allow_spec(consent, NOW), "a", flags="--out x")
 
 
 def test_it_shows_coordinator_rounds_budget_and_how_to_try(consents: FileConsentStore) -> None:

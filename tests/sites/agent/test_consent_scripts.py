@@ -9,7 +9,7 @@ import pytest
 from benchmarks.harness.coordinator import until
 from fedoperator.cli import main
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.consent.scripts import SCRIPTS_CHANGED, SiteScripts
+from fedoperator.sites.records.consent.script_digests import SCRIPTS_CHANGED, SiteScripts
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, a_consent, an_offer

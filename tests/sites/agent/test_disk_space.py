@@ -12,8 +12,9 @@ from fedoperator.protocol.offers import Progress
 from fedoperator.resources import job_status
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import disk_space, status_lines, storage
+from fedoperator.sites.agent import disk_space, status_lines
 from fedoperator.sites.agent.steps import TaskState, next_step
+from fedoperator.sites.records import storage
 from fedtrain.contract.codecs import CODECS
 from tests.support.sites.agent_storage import done, training
 from tests.support.sites.workload_status import CHILD

@@ -12,12 +12,12 @@ from benchmarks.harness.coordinator import Coordinator, until
 from benchmarks.harness.relay import Relay
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.models import download
 from fedoperator.sites.agent.models.download import ModelDamaged
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import RequestCancelled
+from fedoperator.sites.records import storage
 from tests.support.sites.http_proxy import Request, http_proxy
 from tests.support.sites.typo import Typo
 

@@ -8,11 +8,11 @@ from fedoperator.api.consent import CheckRequest
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.sites.agent.check.checks import Checks
-from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.results import lines
-from fedoperator.sites.consent_check import find_violations
+from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.coverage import find_violations
+from fedoperator.sites.records.results import lines
 from fedtrain.contract import Role
 from tests.support.sites.consent_answers import NAME
 from tests.support.sites.offers import NOW, a_consent, an_offer
@@ -32,7 +32,7 @@ def agree(tmp_path, offer):
     consents.coordinator = Coordinator("https://fed.example.org", lambda: {UID: NOTICE})
     consents.check(offer, NOW)
     consent = consents.read(NAME)
-    spec = prompt.allow_spec(consent, NOW.replace(year=2030))
+    spec = specs.allow_spec(consent, NOW.replace(year=2030))
     question = " ".join(" ".join(prompt.format_request(consent, spec, "a")).split())
     return replace(consent, spec=spec), question
 

@@ -9,13 +9,12 @@ from fedoperator.api.consent import SiteSettings
 from fedoperator.kube import errors
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import allowlist
 from fedoperator.sites.agent.chart_settings import ChartSettings
-from fedoperator.sites.agent.consent import request_text
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
-from fedoperator.sites.consent_check import Consent, find_violations
+from fedoperator.sites.records.consent import allowlist, request_text
+from fedoperator.sites.records.consent.coverage import Consent, find_violations
 from tests.support.resources.fast_network import FAST
 from tests.support.sites.offers import NOW, a_consent, an_offer
 

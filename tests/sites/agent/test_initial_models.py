@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks.harness.coordinator import until
 from fedoperator.api.recipe import build_command
-from fedoperator.sites.agent.consent import prompt
+from fedoperator.sites.records.consent import prompt, specs
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.offers import NOW, an_offer
@@ -27,7 +27,7 @@ BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}
 )
 def test_the_request_lists_the_initial_model(site: OwnedSite, task, command, says) -> None:
     found = site.consents.check(an_offer(task, command=command, args=[]), NOW).consent
-    lines = prompt.format_request(found, prompt.allow_spec(found, NOW), "a")
+    lines = prompt.format_request(found, specs.allow_spec(found, NOW), "a")
     assert says in " ".join(" ".join(lines).split()).partition("Sends")[2]
     page = site.read().partition("What would leave")[2].partition("How it is protected")[0]
     assert page.count(says) == 1

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from devcluster import played
-from fedoperator.cli.commands.allowlist import sync
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube.api_session import ApiSession, load_config
+from fedoperator.owner import allowlist_sync
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent import steps
 from tests.support.controller.harness import ControllerHarness
@@ -164,7 +164,7 @@ async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
     assert "fedtrain allowlist" in (await agent.told(second, steps.SITE_NOT_READY)).message
     assert list(await agent.harness.jobs()) == [TRAIN]
-    sync.update(KubeClient(agent.harness.namespace, agent.admin))
+    allowlist_sync.update(KubeClient(agent.harness.namespace, agent.admin))
     await until(lambda: agent.job(second.workload_name))
 
 

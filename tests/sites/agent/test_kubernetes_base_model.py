@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.harness.coordinator import base_model
-from fedoperator.sites.agent.models import base_models
+from fedoperator.sites.records import base_cache
 from fedtrain import contract
 from tests.support.controller.harness import with_sites
 from tests.support.sites.base_model_files import FILES, read_files
@@ -44,7 +44,7 @@ async def test_the_agent_downloads_the_model_and_its_job_mounts_only_that(agent)
     variables = {one["name"]: one.get("value") for one in container["env"]}
     mounts = {mount["mountPath"]: mount for mount in container["volumeMounts"]}
     mount = mounts[variables[contract.BASE_ENV]]
-    assert (mount["subPath"], mount["readOnly"]) == (base_models.subpath(base.digest), True)
+    assert (mount["subPath"], mount["readOnly"]) == (base_cache.subpath(base.digest), True)
     assert read_files(Path(agent.claim, mount["subPath"])) == FILES
     assert variables[contract.BASE_REVISION_ENV] == base.commit
     assert (await agent.consent())["spec"]["allow"]["base"] == base.to_dict()

@@ -13,19 +13,20 @@ from types import SimpleNamespace
 import pytest
 
 from benchmarks.harness.coordinator import PATHS
-from fedoperator.cli.commands.site.page.reader import ClusterReader
 from fedoperator.client.kube import KubeClient
+from fedoperator.owner.page import document
+from fedoperator.owner.state.reader import ClusterReader
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
-from fedoperator.report.owner import page
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import live_progress, storage
+from fedoperator.sites.agent import live_progress
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.terminal import Terminal
+from fedoperator.sites.records import storage
 from fedtrain.contract import ProgressRecord, Stage, task_id
 from tests.support.sites.agent import HURRIED
 from tests.support.sites.cluster_agent import IMAGE, TRAIN, agent, coordinator
@@ -68,7 +69,7 @@ async def test_kubectl_and_the_page_show_a_task_while_it_runs(agent, kubectl) ->
     await until(is_shown, 90)
     assert "Training 7/900" in kubectl("get", "fedc", "-n", namespace)[1]
     with contextlib.closing(ClusterReader(KubeClient(namespace, agent.admin))) as reader:
-        said = read_text(page.render(reader.read(is_live=False)), "running")
+        said = read_text(document.render(reader.read(is_live=False)), "running")
     assert "Your update in round 1: training, step 7/900, loss 0.25" in said
 
     async def is_gone() -> bool:

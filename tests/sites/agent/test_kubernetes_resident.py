@@ -15,13 +15,13 @@ import pytest
 
 from benchmarks.harness.coordinator import receipt_of
 from fedoperator.api.consent import ConsentSpec, SiteSettings
-from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import ApiError, KubeClient
+from fedoperator.owner.cluster_store import ClusterConsentStore
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.labels import RESIDENT_LABEL
 from fedoperator.sites.agent import actions
-from fedoperator.sites.agent.consent import prompt
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.records.consent import specs
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain import contract
 from fedtrain.hub.resident_client import ResidentClient
 from fedtrain.privacy import budget, ledger
@@ -104,7 +104,7 @@ class Site:
 
     async def allow(self) -> None:
         await until(lambda: self.agent.is_in("Asked"))
-        spec = prompt.allow_spec(self.owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
+        spec = specs.allow_spec(self.owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
         give = SiteSettings.model_validate({"scratch": {"claimName": "ours"}})
         self.owned.save(NAME, spec.model_copy(update={"give": give}))
         self.owned.read(NAME)
@@ -291,7 +291,7 @@ async def test_an_answer_is_not_saved_if_the_request_has_changed_since_it_was_re
     site = Site(agent)
     site.offer(1)
     await until(lambda: agent.is_in("Asked"))
-    spec = prompt.allow_spec(site.owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
+    spec = specs.allow_spec(site.owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
     site.offer(2, args=["--again"])
 
     async def has_changed() -> bool:

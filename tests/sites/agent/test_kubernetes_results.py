@@ -4,7 +4,7 @@ import pytest
 from safetensors.numpy import load_file
 
 from fedoperator.protocol.notices import ResultReport
-from fedoperator.sites import results
+from fedoperator.sites.records.results import final_models
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import until
 from tests.support.tiers import for_release
@@ -28,6 +28,6 @@ async def test_a_site_that_took_part_gets_the_model(agent):
         return agent.coordinator.confirmation("north").result
 
     assert await until(read_report) == ResultReport(digest=model.digest)
-    (result,) = results.list_results(agent.claim)
+    (result,) = final_models.list_results(agent.claim)
     assert load_file(result / "model.safetensors")["w"].shape == (500,)
     assert "digits has succeeded after 2 rounds" in (agent.folder / "agent.log").read_text()

@@ -7,8 +7,8 @@ import pytest
 
 from benchmarks.harness.coordinator import coordinating
 from fedoperator.api.consent import ConsentSpec
-from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import KubeClient
+from fedoperator.owner.cluster_store import ClusterConsentStore
 from fedoperator.resources.labels import OFFER_ANNOTATION
 from tests.support.sites.cluster_agent import (
     IMAGE,

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from fedoperator.resources.task_result import TaskResult
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import Role
 from fedtrain.privacy import accounting, ledger, step_meter
 from tests.support.rounds.simulator import a_cluster, with_a_budget

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from fedoperator.cli import main
-from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.ledger import location, migration
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.ledger import migration
+from fedoperator.sites.records.ledger import location, overview
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.privacy import ledger
 from tests.support.sites.audit_logs import read_entries, site_log
 from tests.support.sites.ledger_site import LedgerSite, site
@@ -51,7 +51,7 @@ def test_a_released_ledger_has_the_same_totals_before_and_after(site, commit, ca
     shutil.rmtree(site.root / "ledgers", ignore_errors=True)
     assert_same_totals(site)
     assert show() == before
-    assert "predictable noise" in privacy_ledgers.describe(site.folder)["default"]
+    assert "predictable noise" in overview.describe(site.folder)["default"]
     assert site.known.allows_unbounded("3d3d3d3d-plain") == (commit == "216ec15e")
     assert read_entries(site.root, "ledger moved")[0]["epsilon"] == 9
     assert site_log(site.root, "--verify") == 0

@@ -13,10 +13,11 @@ from fedoperator.api.consent import MetricsFilter
 from fedoperator.cli.main import main
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import activity_file, live_progress
+from fedoperator.sites.agent import live_progress
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.terminal import LOG_FILE
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records import activity_file
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.storage import LOG_FILE
 from fedtrain.contract import ParticipantTask, ProgressRecord, Role, progress_file, task_id
 from tests.support.sites.agent import FORGES, HURRIED, Agent, agent, over
 from tests.support.sites.http_proxy import HttpProxy, http_proxy

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from fedoperator.api.consent import SiteSettings
-from fedoperator.cli import own_site
-from fedoperator.cli.commands.site.page import records
 from fedoperator.cli.main import main
-from fedoperator.report.owner import privacy as privacy_section
+from fedoperator.owner import own_site
+from fedoperator.owner.page import privacy as privacy_section
+from fedoperator.owner.state import records
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.ledger import location
-from fedoperator.sites.audit import decisions, log
+from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.ledger import location, overview
 from fedtrain.contract import Role
 from tests.support.sites.ledger_site import site
 from tests.support.sites.privacy_limits import BUDGET, offer, privacy
@@ -75,7 +75,7 @@ def test_all_work_with_people_waits_and_every_view_says_why(site, given, capsys)
     assert not explain_wait(site, role=Role.OPEN)
     capsys.readouterr()
     privacy("show", site.root / "scratch")
-    request = privacy_ledgers.describe(site.folder)["default"]
+    request = overview.describe(site.folder)["default"]
     for view in (capsys.readouterr().out, request, render_page(site)):
         assert "limit of epsilon 5 and updates of first" in view
         assert "no limit" not in view
@@ -140,7 +140,7 @@ def test_a_lost_ledger_neither_stops_nor_frees_the_others(site):
     assert "has not chosen a privacy limit" in explain_wait(site)
     site.command("limit", 8)
     assert not explain_wait(site)
-    assert "updates of first" in privacy_ledgers.describe(site.folder)["children"]
+    assert "updates of first" in overview.describe(site.folder)["children"]
     site.given = children
     assert paste(message := explain_wait(site), "limit 5.0") == paste(message, "charge") == 0
     assert not explain_wait(site)
@@ -156,4 +156,4 @@ def test_a_ledger_that_may_be_on_a_scratch_claim_is_not_lost(site, is_old):
 def test_the_folder_of_a_release_lacks_nothing(site):
     shutil.copytree(Path(__file__).parent / "released/216ec15e", site.root, dirs_exist_ok=True)
     site.restart()
-    assert "audit log" not in str(privacy_ledgers.describe(site.folder))
+    assert "audit log" not in str(overview.describe(site.folder))

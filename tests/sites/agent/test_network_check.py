@@ -10,11 +10,11 @@ from typing import get_args
 import pytest
 
 from fedoperator.api.consent import NetworkReport, RequestContext
-from fedoperator.cli.commands.consent import request_form
-from fedoperator.report.owner import terms
-from fedoperator.sites.agent.consent import request_text
+from fedoperator.owner.form import request_form
+from fedoperator.owner.page import terms
 from fedoperator.sites.agent.network import probe
-from fedoperator.sites.consent_check import Consent, find_violations
+from fedoperator.sites.records.consent import request_text
+from fedoperator.sites.records.consent.coverage import Consent, find_violations
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
 pytestmark = pytest.mark.promise

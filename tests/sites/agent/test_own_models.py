@@ -13,9 +13,9 @@ from benchmarks.harness.coordinator import until
 from fedoperator.api.consent import SiteSettings
 from fedoperator.api.training import Scratch
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import results
 from fedoperator.sites.agent.results import figures
-from fedoperator.sites.agent.results.history import Entry, History
+from fedoperator.sites.records.results import final_models
+from fedoperator.sites.records.results.history import Entry, History
 from fedtrain.contract import ParticipantTask, Role, build_acknowledgement
 from fedtrain.privacy import ledger
 from tests.support.sites.agent import Agent, agent, over
@@ -76,7 +76,7 @@ def test_a_site_with_a_limit_gets_its_figures_its_errors_and_its_model(
 
     coordinator.announce("north", phase="Succeeded", model=model)
     until(lambda: "which is not private, is in" in agent.said, 120)
-    (shared,) = results.list_results(agent.out)
+    (shared,) = final_models.list_results(agent.out)
     own = shared.with_name(f"{shared.name}.adapted") / "north"
     assert f"is in {own}" in agent.said
     assert sorted(os.listdir(shared.parent)) == [shared.name, own.parent.name]
@@ -84,7 +84,7 @@ def test_a_site_with_a_limit_gets_its_figures_its_errors_and_its_model(
     card = (own / "README.md").read_text()
     assert "this model is not private" in card
     assert ("| Differential privacy | none |" in card) == has_files
-    found = results.read_result(shared).figures["north"]
+    found = final_models.read_result(shared).figures["north"]
     gains = [one["sum"] - start.sum() for one in (found.alone, found.together, found.adapted)]
     assert gains == pytest.approx([8, 0, 4], abs=1e-4)
     assert "| alone | together | adapted |" in (shared / "README.md").read_text()

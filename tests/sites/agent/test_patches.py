@@ -20,13 +20,14 @@ from benchmarks.harness.relay import Proxy, Recorder, Relay
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import observe, state, storage
+from fedoperator.sites.agent import observe, state
 from fedoperator.sites.agent.model_actions import ModelActions
 from fedoperator.sites.agent.model_plan import ModelPlan, Way, plan_model
 from fedoperator.sites.agent.models import patches
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected
+from fedoperator.sites.records import storage
 from fedtrain import contract, verify
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over

@@ -17,12 +17,12 @@ from fedoperator.cli import main
 from fedoperator.resources import jobs
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.ledger import copies
-from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
-from fedoperator.sites.consent_check import Consent, build_request
+from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.coverage import Consent, build_request
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain import contract
 from fedtrain.contract import Role
 from fedtrain.privacy import ledger
@@ -170,7 +170,7 @@ def test_keys_that_were_pressed_before_the_question_do_not_answer_it(
     with open(terminal) as stdin:
         monkeypatch.setattr("sys.stdin", stdin)
         monkeypatch.setattr("builtins.input", answered)
-        agreed = prompt.ask(consent, prompt.allow_spec(consent, NOW), "hospital-a")
+        agreed = prompt.ask(consent, specs.allow_spec(consent, NOW), "hospital-a")
     os.close(keyboard)
     assert (agreed is not None) == (answer == b"y\n")
 

@@ -10,10 +10,10 @@ import pytest
 from benchmarks.harness.coordinator import until
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent.chart_settings import ChartSettings
-from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.agent.results import figures
-from fedoperator.sites.agent.results.history import History
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.records.ledger.location import Location
+from fedoperator.sites.records.results.history import History
 from fedtrain.contract import Exit, ModelRef, ParticipantTask, Role
 from fedtrain.privacy import ledger
 from tests.support.sites.agent import Agent, agent, over

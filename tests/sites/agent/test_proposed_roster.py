@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.cli.commands.site import proposed_roster
 from fedoperator.common.errors import UsageError
+from fedoperator.owner import proposed_roster
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.consent.roster_check import IdentityFolder
+from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sites.offers import NOW, an_offer

@@ -20,6 +20,7 @@ from fedoperator.sites.agent.transport.errors import (
     GatewayAway,
     GatewayUntrusted,
 )
+from fedoperator.sites.gateway_url import parse_address
 from tests.support.sites.pki import Issued, Pki, Server, answering, tunneling
 
 PASSWORD = "Sekret"
@@ -101,7 +102,7 @@ def test_an_unusable_proxy_is_refused_at_the_start(site, url, said):
 
 def test_a_password_in_the_gateways_url_is_not_shown():
     with pytest.raises(UsageError, match=r"'https://\*\*\*@fed\.test' is not a valid"):
-        connection.parse_address(f"https://me:{PASSWORD}#@fed.test")
+        parse_address(f"https://me:{PASSWORD}#@fed.test")
 
 
 @pytest.mark.parametrize("issuer", ["ca", "system"])
@@ -180,13 +181,13 @@ def test_a_broken_connection_names_both_the_gateway_and_the_proxy(site):
 def test_no_proxy_exempts_names_and_networks(site, host, no_proxy, is_direct):
     site.setenv("HTTPS_PROXY", "http://127.0.0.1:3128")
     site.setenv("NO_PROXY", no_proxy)
-    found = proxy_settings.find_proxy(connection.parse_address(f"https://{host}"))
+    found = proxy_settings.find_proxy(parse_address(f"https://{host}"))
     assert (found is None) == is_direct
 
 
 def test_a_failure_mentions_a_proxy_variable_that_is_ignored(site):
     site.setenv("HTTP_PROXY", f"http://me:{PASSWORD}@127.0.0.1:3128")
-    pool = connection.GatewayPool(connection.parse_address("https://fed.test"), None)
+    pool = connection.GatewayPool(parse_address("https://fed.test"), None)
     said = str(connection_errors.explain(ProtocolError("reset"), pool, None))
     assert "HTTP_PROXY is ignored; set HTTPS_PROXY" in said
     assert PASSWORD not in said

@@ -22,19 +22,20 @@ from fedoperator.api.recipe import build_command
 from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.training import Scratch
 from fedoperator.cli import main
-from fedoperator.cli.commands.site.page import outcomes
+from fedoperator.owner.state import outcomes
 from fedoperator.protocol import notices
 from fedoperator.protocol.notices import ResultReport
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import consent_check, results
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.models.download import remove_abandoned
 from fedoperator.sites.agent.pending_requests import PendingRequests
-from fedoperator.sites.agent.results import download, figures, keeper, lines
-from fedoperator.sites.agent.results.history import Entry, History
+from fedoperator.sites.agent.results import download, figures, keeper
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.audit import log as audit_log
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.audit import log as audit_log
+from fedoperator.sites.records.consent import coverage
+from fedoperator.sites.records.results import final_models, lines
+from fedoperator.sites.records.results.history import Entry, History
 from fedtrain.contract import RECIPE_FILE, ModelRef, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
@@ -66,7 +67,7 @@ class Site:
         )
         self.offer = self.coordinator.offer("north", self.model, role=Role.EVALUATE, number=2)
         self.coordinator.withdraw(self.offer)
-        self.spec = ConsentSpec(allow=consent_check.build_request(self.offer))
+        self.spec = ConsentSpec(allow=coverage.build_request(self.offer))
         self.said: list[str] = []
         self.notices: Any = None
         self.restart()
@@ -77,7 +78,7 @@ class Site:
             folder=self.folder,
             client=self.client,
             requests=self.requests,
-            read_consents=lambda: {"digits.north": consent_check.Consent(name="", spec=self.spec)},
+            read_consents=lambda: {"digits.north": coverage.Consent(name="", spec=self.spec)},
             log=self.said.append,
             is_local=True,
         )
@@ -127,7 +128,7 @@ class Site:
 
     @property
     def result(self) -> Path:
-        (found,) = results.list_results(self.folder.root)
+        (found,) = final_models.list_results(self.folder.root)
         return found
 
     @property
@@ -302,7 +303,7 @@ def test_a_byte_that_is_damaged_on_the_line_is_not_stored(site: Site, text: byte
         site.hear("Succeeded")
         site.reports()
     assert relay.changes == 1
-    schema = (site.result / results.RECEIVED / "schema.json").read_text()
+    schema = (site.result / final_models.RECEIVED / "schema.json").read_text()
     assert schema == (site.original / "schema.json").read_text()
 
 
@@ -322,7 +323,7 @@ def test_a_damaged_model_is_not_stored_until_the_coordinator_repairs_it(site: Si
     site.take_part()
     site.hear("Succeeded")
     site.reports("ResultDownloadFailed")
-    assert results.list_results(site.folder.root) == []
+    assert final_models.list_results(site.folder.root) == []
     assert "run the same command again" in site.keeper.explain_absence("fault")
     damage(site.original / "model.safetensors")
     site.reports()
@@ -362,7 +363,7 @@ def test_an_attempt_that_ends_at_any_step_is_continued(
         patch.setattr(keeper, "RETRY_DELAY", 1000.0)
         site.hear("Succeeded")
         site.reports("SiteDiskFailed")
-    assert bool(results.list_results(site.folder.root)) == (step == "append")
+    assert bool(final_models.list_results(site.folder.root)) == (step == "append")
     damage(site.original / "model.safetensors")  # a second download would fail
     site.restart()
     site.reports()
@@ -413,7 +414,7 @@ def test_the_result_keeps_the_trainings_own_metric(site: Site) -> None:
     site.take_part()
     site.hear("Succeeded", notices.CardFacts(metric="gap", less_is_better=True))
     site.reports()
-    stored = results.read_result(site.result)
+    stored = final_models.read_result(site.result)
     assert (stored.metric, stored.less_is_better) == ("gap", True)
 
 
@@ -451,7 +452,7 @@ def test_export_needs_exactly_one_result(tmp_path: Path, capsys, count: int, wor
     (tmp_path / "sent").mkdir()
     for name in "ab"[:count]:
         (tmp_path / "results" / name).mkdir(parents=True)
-        (tmp_path / "results" / name / results.RESULT_FILE).touch()
+        (tmp_path / "results" / name / final_models.RESULT_FILE).touch()
     assert main.main(["export", str(tmp_path), str(tmp_path / "out")]) != 0
     assert words in capsys.readouterr().err
 
@@ -472,7 +473,7 @@ def test_an_agent_that_is_killed_at_every_stage_stores_one_result(agent: Agent) 
         agent.stop(signal.SIGKILL)
     agent.start("--yes")
     until(lambda: coordinator.confirmation("north").result == ResultReport(digest=model.digest), 60)
-    (result,) = results.list_results(agent.out)
+    (result,) = final_models.list_results(agent.out)
     assert main.main(["models", "verify", str(result), f"--digest={model.digest}"]) == 0
     assert load_file(result / "model.safetensors")["w"].shape == (20_000_000,)
     assert sum(e["event"] == "model received" for e in audit_log.read_entries(agent.out)) == 1

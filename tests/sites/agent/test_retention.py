@@ -16,8 +16,9 @@ from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import retention, storage
+from fedoperator.sites.agent import retention
 from fedoperator.sites.agent.runner.processes import ProcessRunner
+from fedoperator.sites.records import storage
 from fedtrain.contract import Role
 from tests.support.sites.agent import Agent, agent, is_over, over, reason
 from tests.support.sites.agent_storage import done, training

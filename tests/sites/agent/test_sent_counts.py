@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.agent.consent import yaml_file
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.consent_check import consent_name
+from fedoperator.sites.records.consent import yaml_file
+from fedoperator.sites.records.consent.coverage import consent_name
 from tests.support.sites.offers import NOW, an_offer
 
 pytestmark = pytest.mark.promise

@@ -12,11 +12,12 @@ from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import Problem, WorkloadState
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import loop, storage
+from fedoperator.sites.agent import loop
 from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import UPLOADED
+from fedoperator.sites.records import storage
 from fedtrain import contract
 from fedtrain.contract import SET_FILE, Role
 from tests.support.sites.agent_storage import training

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
+from fedoperator.sites.records import storage
 from fedtrain import contract
 from tests.support.sites.agent_storage import DIGEST, UID, done, training
 

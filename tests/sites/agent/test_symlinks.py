@@ -14,8 +14,8 @@ from benchmarks.harness.gateway_process import receipt_of
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.records import nofollow, storage
 from fedtrain.contract import Role
 from tests.support.sites.agent_storage import done, training
 from tests.support.sites.workload_status import CHILD

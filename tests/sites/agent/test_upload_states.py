@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
+from fedoperator.sites.records import storage
 
 
 def test_a_state_that_vanishes_during_the_cleanup_is_no_error(tmp_path: Path, monkeypatch) -> None:

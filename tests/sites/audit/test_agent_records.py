@@ -13,9 +13,9 @@ import pytest
 from benchmarks.harness.coordinator import until
 from benchmarks.harness.relay import Recorder
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import script_digests
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.consent import script_digests
 from fedtrain.contract import Receipt
 from tests.support.sites.agent import SCRIPT, Agent, agent, is_over, over, reason
 from tests.support.sites.audit_logs import read_entries, read_events, site_log

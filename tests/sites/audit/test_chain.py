@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.sites.audit import log, verify
+from fedoperator.sites.records.audit import log, verify
 from tests.support.sites.audit_logs import Site, read_events, site_log
 from tests.support.sites.offers import NOW, an_offer
 

@@ -6,9 +6,8 @@ import pytest
 import yaml
 
 from fedoperator.api.consent import ConsentSpec
-from fedoperator.sites.agent.consent import file_store
-from fedoperator.sites.audit import decisions
-from fedoperator.sites.audit.decisions import CHANGED, GIVEN, REFUSED, WITHDRAWN
+from fedoperator.sites.records.audit import decisions
+from fedoperator.sites.records.audit.decisions import CHANGED, GIVEN, REFUSED, WITHDRAWN
 from tests.support.sites.audit_logs import Site, read_entries, read_events, site_log
 from tests.support.sites.offers import NOW, PINNED, an_offer
 
@@ -70,7 +69,7 @@ def test_an_edit_is_recorded_without_the_values_of_variables(site: Site, capsys)
 
 @pytest.mark.parametrize("reason", ["refused", decisions.DELETED, decisions.INVALID])
 def test_each_way_to_withdraw_is_recorded(site: Site, reason: str, monkeypatch) -> None:
-    monkeypatch.setattr(file_store, "EDIT_GRACE", 0)
+    monkeypatch.setattr("fedoperator.sites.records.consent.folder.EDIT_GRACE", 0)
     if reason == "refused":
         site.consents.save(NAME, ConsentSpec(refuse=UID))
     elif reason == decisions.DELETED:
@@ -82,7 +81,7 @@ def test_each_way_to_withdraw_is_recorded(site: Site, reason: str, monkeypatch) 
 
 
 def test_an_editor_that_replaces_the_file_withdraws_nothing(site: Site, monkeypatch) -> None:
-    monkeypatch.setattr(file_store, "EDIT_GRACE", 3600)
+    monkeypatch.setattr("fedoperator.sites.records.consent.folder.EDIT_GRACE", 3600)
     file = site.root / "consents" / f"{NAME}.yaml"
     backup = file.rename(site.root / "backup")
     site.poll()

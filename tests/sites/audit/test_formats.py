@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.harness.coordinator import receipt_of
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.audit import formats, log, sentences, uploads
+from fedoperator.sites.records.audit import formats, log, sentences, uploads
 from tests.support.sites.audit_logs import Site, site_log
 from tests.support.sites.offers import NOW, an_offer
 

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.cli.commands.site import claim_reader
 from fedoperator.cli.main import main
 from fedoperator.client.kube import KubeClient
 from fedoperator.client.volumes import download, saved_settings
 from fedoperator.common.errors import UsageError
+from fedoperator.owner import claim_reader
 from fedoperator.resources import placement
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
 from tests.support.resources.pod_security import offences
 from tests.support.sites.audit_logs import read_entries, read_events
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator, withdraw

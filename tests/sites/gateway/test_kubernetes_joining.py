@@ -11,8 +11,8 @@ import pytest
 from benchmarks.harness.coordinator import until
 from fedoperator.api.consent import RequestContext
 from fedoperator.cli import main
-from fedoperator.cli.commands.site import proposed_roster
 from fedoperator.client.kube import KubeClient
+from fedoperator.owner import proposed_roster
 from fedoperator.protocol import keys
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.agent import joining

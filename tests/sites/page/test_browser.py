@@ -3,7 +3,7 @@
 import pytest
 
 from fedoperator.api.consent import CheckReport, RequestContext
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
 from tests.support import browser
 from tests.support.browser import Reader
 from tests.support.sites.offers import NOW, an_offer

@@ -4,12 +4,12 @@ import pytest
 
 from benchmarks.harness.coordinator import until
 from fedoperator.api.consent import CheckReport
-from fedoperator.cli.commands.site.page.reader import FolderReader
-from fedoperator.report.owner import page
+from fedoperator.owner.page import document
+from fedoperator.owner.state.reader import FolderReader
 from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.runtime import status_file
-from fedoperator.sites.agent.check import files
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.trial import files
 from tests.support.sites.agent import Agent, agent
 from tests.support.sites.checks import read_consent, run_check
 from tests.support.sites.offers import NOW
@@ -60,7 +60,7 @@ def test_a_planted_record_is_on_the_live_page_only(site: OwnedSite, where: str) 
     assert RECORD not in written
     assert "<form" not in written
     assert RECORD not in repr(reader.read(is_live=False)), "it is not even collected"
-    assert RECORD not in page.render(reader.read(is_live=True)), "nor rendered if it was"
+    assert RECORD not in document.render(reader.read(is_live=True)), "nor rendered if it was"
 
 
 def test_the_values_of_the_sites_own_variables_are_hidden(site: OwnedSite) -> None:

@@ -8,9 +8,9 @@ from fedoperator.cli.main import main
 from fedoperator.local import console
 from fedoperator.protocol.announcement import Announcement
 from fedoperator.report.answers import gain
-from fedoperator.sites import results
 from fedoperator.sites.agent.results import figures
-from fedoperator.sites.agent.results.history import Entry, Measurements
+from fedoperator.sites.records.results import final_models
+from fedoperator.sites.records.results.history import Entry, Measurements
 from tests.support.reports import a_training
 from tests.support.sites.offers import BASE, NOW, an_offer
 from tests.support.sites.owner_page import OwnedSite, read_text, site
@@ -52,8 +52,8 @@ def test_both_pages_give_the_same_verdict(site: OwnedSite, scores, spec, coordin
     if spec:
         document = Announcement.from_training(training).to_document()
         card = Announcement.from_document(document).model.card
-        (folder,) = results.list_results(site.root)
-        with (folder / results.RESULT_FILE).open("a") as file:
+        (folder,) = final_models.list_results(site.root)
+        with (folder / final_models.RESULT_FILE).open("a") as file:
             file.write(f"metric: {card.metric}\nlessIsBetter: {card.less_is_better}\n")
     assert owner in site.read("results")
 
@@ -65,7 +65,7 @@ def test_pages_card_and_terminal_show_the_same_evidence(site: OwnedSite, capsys)
     training = a_training(spec=spec, baselines={"participants": [{"name": "north", **own}]})
     site.end(**own)
     entry = Entry(name="digits", participants={"a": Measurements()})
-    card = figures.render_section(entry, {"a": results.Figures(**own)})
+    card = figures.render_section(entry, {"a": final_models.Figures(**own)})
     terminal = "\n".join(console.format_baselines(training))
     site.consents.check(an_offer(), NOW)
     assert main(["describe", str(site.root)]) == 0
@@ -86,7 +86,7 @@ def test_the_coordinator_learns_that_alone_keeps_the_earlier_model(model) -> Non
 def test_the_owner_learns_that_alone_keeps_the_earlier_model(site: OwnedSite) -> None:
     site.end(alone={"f1": 0.9}, together={"f1": 0.8})
     entry = Entry(name="digits", participants={"a": Measurements()})
-    card = figures.render_section(entry, {"a": results.Figures(alone={"f1": 0.9})})
+    card = figures.render_section(entry, {"a": final_models.Figures(alone={"f1": 0.9})})
     for said in (site.read("results"), card):
         assert "earlier shared model" in said
     assert "Before training" not in site.read("results")

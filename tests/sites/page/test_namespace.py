@@ -11,13 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.cli.cluster_consents import IDENTITY_SECRET
-from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
-from fedoperator.cli.commands.site import claim_reader
-from fedoperator.cli.commands.site.page.reader import ClusterReader
 from fedoperator.cli.main import main
 from fedoperator.client.kube import KubeClient
 from fedoperator.client.volumes import download
+from fedoperator.owner import claim_reader
+from fedoperator.owner.cluster_store import IDENTITY_SECRET, ClusterConsentStore
+from fedoperator.owner.state.reader import ClusterReader
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import until
 from tests.support.sites.offers import a_consent

@@ -6,10 +6,10 @@ import shutil
 import pytest
 
 from fedoperator.api.consent import RequestContext
-from fedoperator.cli.commands.site.page.reader import FolderReader
-from fedoperator.report.owner import terms
-from fedoperator.sites.audit import log
-from fedoperator.sites.consent_check import build_request
+from fedoperator.owner.page import terms
+from fedoperator.owner.state.reader import FolderReader
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.consent.coverage import build_request
 from fedtrain.contract import Role
 from fedtrain.privacy import ledger
 from tests.support.sites.offers import NOW

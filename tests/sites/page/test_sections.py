@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from fedoperator.api.consent import CheckReport
-from fedoperator.cli.commands.site.page import audit
 from fedoperator.cli.main import main
-from fedoperator.report.owner import outcomes
-from fedoperator.sites.agent.consent import prompt
-from fedoperator.sites.agent.consent.scripts import SiteScripts
-from fedoperator.sites.audit import log
+from fedoperator.owner.page import outcomes
+from fedoperator.owner.state import audit
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.consent import specs
+from fedoperator.sites.records.consent.script_digests import SiteScripts
 from fedoperator.verdicts.measured import Measured
 from tests.support.sites.offers import NOW, PINNED, an_offer
 from tests.support.sites.owner_page import (
@@ -78,7 +78,7 @@ def test_a_training_that_the_limit_holds_back_waits_for_the_owner(site: OwnedSit
 
 def test_a_refusal_can_be_taken_back(site: OwnedSite) -> None:
     site.consents.check(offer(), NOW)
-    site.consents.save(NAME, prompt.refuse_spec(site.consents.read(NAME)))
+    site.consents.save(NAME, specs.refuse_spec(site.consents.read(NAME)))
     assert "Nothing waits for your answer. Requests that you have refused (1)" in site.read()
     assert "/token/site/allow" in render_live(site.root)
 

@@ -17,11 +17,11 @@ from fedoperator.api.consent import KIND, PLURAL
 from fedoperator.cli import main
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites import allowlist, consent_check
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.network import probe_job
 from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.records.consent import allowlist, coverage
 from tests.support.chart.documents import CHART, Document
 from tests.support.kubectl import Kubectl
 from tests.support.sites.offers import an_offer
@@ -101,7 +101,7 @@ class Hospital:
 
     def write_consent(self, name: str = NAME, give: Any = GIVE, **allow: Any) -> None:
         """Write a consent as an owner does with kubectl, without updating the allowlist."""
-        spec = {"allow": consent_check.build_request(an_offer()).to_dict() | allow, "give": give}
+        spec = {"allow": coverage.build_request(an_offer()).to_dict() | allow, "give": give}
         document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}}
         self.owner.post(self.owner.resource_path(PLURAL), {**document, "spec": spec})
 
@@ -157,9 +157,7 @@ class Hospital:
             call=lambda request, **_: asyncio.run(request),
         )
         jobs = JobRunner(namespace, "hospital-a", chart or ChartSettings(has_fast_networks=True))
-        jobs.create_job(
-            offer or an_offer(), consent_check.parse_consent(name, document)[0], residence
-        )
+        jobs.create_job(offer or an_offer(), coverage.parse_consent(name, document)[0], residence)
         return json.loads(json.dumps(made[0]))
 
     def wait_for_policies(self, job: Document) -> None:

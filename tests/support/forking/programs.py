@@ -9,7 +9,7 @@ _TRANSFORMERS = (*_TORCH, "peft", "transformers.models.llama.modeling_llama")
 IMPORTS = {
     "operator": (
         "fedoperator.cli.main",
-        "fedoperator.cli.commands.consent.answer",
+        "fedoperator.owner.answer",
         "fedoperator.cli.commands.describe",
         "fedoperator.cli.commands.export",
         "fedoperator.cli.commands.privacy",

@@ -3,7 +3,7 @@
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
+from fedoperator.sites.records import storage
 from fedtrain import contract
 from fedtrain.contract import ModelRef, ParticipantTask, Role
 

@@ -20,8 +20,8 @@ from fedoperator.rounds.observed import AttemptKey, WorkloadState, WorkloadStatu
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.ledger import copies
-from fedoperator.sites.agent.ledger.location import Location
 from fedoperator.sites.agent.steps import UPLOADED, Action, TaskState, next_step
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV, Exit
 from fedtrain.errors import FedtrainError
 from fedtrain.privacy import budget, ledger, ledger_files, ledger_ids

@@ -7,7 +7,7 @@ from fedoperator.cli.main import main
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.audit_recorder import AuditRecorder
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.audit import log
+from fedoperator.sites.records.audit import log
 
 
 class Site:

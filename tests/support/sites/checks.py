@@ -13,8 +13,8 @@ from benchmarks.harness.coordinator import Coordinator, until
 from fedoperator.cli.main import main
 from fedoperator.common.files import write_atomic
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.agent.consent import yaml_file
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent import yaml_file
+from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster

@@ -9,12 +9,12 @@ from typing import Any, Self
 import yaml
 
 from benchmarks.harness.coordinator import PATHS, until
-from fedoperator.cli import own_site
+from fedoperator.owner import own_site
 from fedoperator.protocol import keys
 from fedoperator.runtime import processes
-from fedoperator.sites.agent.consent import yaml_file
-from fedoperator.sites.audit import log, verify
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.audit import log, verify
+from fedoperator.sites.records.consent import yaml_file
+from fedoperator.sites.records.consent.coverage import Consent
 
 SCRIPT = """\
 import os, pathlib, time

@@ -11,13 +11,12 @@ from pathlib import Path
 import pytest
 
 from benchmarks.harness.coordinator import PATHS, Coordinator, coordinating, receipt_of
-from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube import errors
+from fedoperator.owner.cluster_store import ClusterConsentStore
 from fedoperator.protocol.offers import Offer, Progress
-from fedoperator.sites import consent_check
-from fedoperator.sites.agent.consent import prompt
 from fedoperator.sites.agent.network.probe_job import ADDRESS_ENV
+from fedoperator.sites.records.consent import coverage, specs
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
 from tests.support.sites.cluster_gateway import until
@@ -96,14 +95,14 @@ class ClusterAgent:
 
     async def allow(self, offer: Offer) -> None:
         """Give consent to what an offer requests, as `fedtrain consent` does."""
-        wanted = consent_check.build_request(offer).to_dict()
+        wanted = coverage.build_request(offer).to_dict()
 
         async def is_asked() -> bool:
             return bool((await self.consent()).get("status", {}).get("asked") == wanted)
 
         await until(is_asked)
         owned = ClusterConsentStore(KubeClient(self.harness.namespace, self.admin))
-        owned.save(NAME, prompt.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC)))
+        owned.save(NAME, specs.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC)))
 
     async def is_in(self, state: str) -> bool:
         return ((await self.consent()).get("status") or {}).get("state") == state

@@ -18,8 +18,8 @@ from fedoperator.api.training import KIND, Training
 from fedoperator.client import cluster_fields
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.resident_pods import hash_spec
-from fedoperator.sites.agent.consent.specs import allow_spec
-from fedoperator.sites.consent_check import Consent, consent_name
+from fedoperator.sites.records.consent.coverage import Consent, consent_name
+from fedoperator.sites.records.consent.specs import allow_spec
 from fedtrain.contract import Role
 from tests.support.resources.rendering import MODEL, training_of, workloads
 from tests.support.sites.offers import BASE, NOW, PINNED

@@ -10,9 +10,10 @@ import pytest
 from fedoperator.api.consent import SiteSettings
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import privacy_ledgers, storage
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.ledger import copies
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import LEDGER_ENV, SCRATCH_ENV
 from fedtrain.privacy import ledger
 from fedtrain.privacy.budget import AttemptBudget

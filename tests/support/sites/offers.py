@@ -7,7 +7,7 @@ from typing import Any
 from fedoperator.api.consent import ConsentSpec, HubBaseModel
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.consent_check import Consent, build_request
+from fedoperator.sites.records.consent.coverage import Consent, build_request
 from fedtrain.contract import ModelRef, ParticipantTask, Role
 
 NOW = datetime(2026, 12, 20, tzinfo=UTC)

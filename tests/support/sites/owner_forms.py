@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api import recipe
-from fedoperator.cli.commands.site.page.reader import FolderReader
 from fedoperator.cli.commands.ui.server import ANSWERS
-from fedoperator.cli.commands.ui.site import Site
+from fedoperator.owner.actions import Site
+from fedoperator.owner.state.reader import FolderReader
 from fedoperator.protocol.offers import Offer
 from fedoperator.report.forms import Live
 from fedoperator.sites.agent.consent.file_store import FileConsentStore

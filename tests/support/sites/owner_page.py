@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 
 from benchmarks.harness.coordinator import receipt_of
-from fedoperator.cli.commands.site.page.reader import FolderReader
 from fedoperator.cli.main import main
 from fedoperator.common.yaml_text import dump_yaml
+from fedoperator.owner.page import document
+from fedoperator.owner.state.reader import FolderReader
 from fedoperator.protocol.offers import Offer
 from fedoperator.report.forms import Live
-from fedoperator.report.owner import page
-from fedoperator.sites import results
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.agent.results.history import Entry, History, Measurements
-from fedoperator.sites.results import Origin
+from fedoperator.sites.records.results import final_models
+from fedoperator.sites.records.results.final_models import Origin
+from fedoperator.sites.records.results.history import Entry, History, Measurements
 from tests.support.sites.audit_logs import Site
 from tests.support.sites.ledger_site import LedgerSite
 from tests.support.sites.offers import NOW
@@ -60,12 +60,12 @@ class OwnedSite(LedgerSite):
         history.put(UID, Entry(name="digits", phase=phase, round=2, participants=took_part))
         history.flush()
         if figures:
-            own = {"hospital-a": results.Figures(**figures)}
-            result = results.StoredResult(
+            own = {"hospital-a": final_models.Figures(**figures)}
+            result = final_models.StoredResult(
                 uid=UID, round=2, digest="d", origin=Origin(name="digits"), figures=own
             )
-            (folder := self.root / results.FOLDER / f"digits-{UID[:8]}").mkdir(parents=True)
-            (folder / results.RESULT_FILE).write_text(dump_yaml(result.to_dict()))
+            (folder := self.root / final_models.FOLDER / f"digits-{UID[:8]}").mkdir(parents=True)
+            (folder / final_models.RESULT_FILE).write_text(dump_yaml(result.to_dict()))
             (folder / "model.safetensors").write_text("tensors")
 
     def read(self, section: str | None = None) -> str:
@@ -80,7 +80,7 @@ def write_file(root: Path) -> str:
 
 
 def render_live(root: Path) -> str:
-    return page.render(FolderReader(root).read(is_live=True), Live(root="/token/"))
+    return document.render(FolderReader(root).read(is_live=True), Live(root="/token/"))
 
 
 def read_text(document: str, section: str | None = None) -> str:

@@ -9,8 +9,9 @@ from fedoperator.api.consent import SiteSettings
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import privacy_ledgers, storage
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records import storage
 from tests.support.sites.offers import NOW, an_offer
 
 BUDGET = {"epsilon": 3, "delta": 1e-5, "rounds": 5}

@@ -12,16 +12,13 @@ from typing import Any
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.cli import hints, own_site, parsing, private_scores, table
+from fedoperator.cli import hints, parsing, private_scores, table
 from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
-from fedoperator.common.formatting import (
-    format_seconds,
-    join_first,
-    seconds_between,
-)
+from fedoperator.common.formatting import format_seconds, join_first, seconds_between
 from fedoperator.local import console
+from fedoperator.owner import own_site
 from fedoperator.report import activity, scores_table
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
@@ -119,12 +116,12 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _describe_site(site: own_site.Site, options: argparse.Namespace) -> int:
-    from fedoperator.cli import site_summary
+    from fedoperator.owner import summary
 
     if options.output == "json":
-        parsing.print_json(site_summary.to_json(site))
+        parsing.print_json(summary.to_json(site))
     else:
-        print("\n".join(site_summary.summarize(site)))
+        print("\n".join(summary.summarize(site)))
     return 0
 
 

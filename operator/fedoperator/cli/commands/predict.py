@@ -9,7 +9,7 @@ from fedoperator.cli import parsing, sdk
 from fedoperator.cli.commands import export
 from fedoperator.common.errors import UsageError
 from fedoperator.rounds.recipe_settings import RecipeSettings
-from fedoperator.sites import results
+from fedoperator.sites.records.results import final_models
 from fedtrain.cards import recipe_file
 from fedtrain.common import installation
 from fedtrain.contract import MANIFEST_FILE, RECIPE_FILE, normalize_encoding
@@ -107,7 +107,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _is_export(folder: Path) -> bool:
     """A site's result is one too, but its `received` model finds the site's copy of the base."""
-    if any(os.path.exists(folder / name) for name in (MANIFEST_FILE, results.RESULT_FILE)):
+    if any(os.path.exists(folder / name) for name in (MANIFEST_FILE, final_models.RESULT_FILE)):
         return False
     return os.path.isdir(folder) and any(folder.glob("*.safetensors"))
 

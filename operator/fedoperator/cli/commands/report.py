@@ -5,10 +5,11 @@ import contextlib
 import sys
 from pathlib import Path
 
-from fedoperator.cli import own_site, parsing
+from fedoperator.cli import parsing
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.owner import own_site
 
 DESCRIPTION = """\
 Generate an HTML report with each round's metrics and timing, which participants took part or
@@ -66,9 +67,9 @@ def _render_training(options: argparse.Namespace) -> tuple[str, str]:
 
 
 def _render_site(options: argparse.Namespace) -> tuple[str, str]:
-    from fedoperator.cli.commands.site.page.reader import ClusterReader, FolderReader
     from fedoperator.client.kube import KubeClient
-    from fedoperator.report.owner import page
+    from fedoperator.owner.page import document
+    from fedoperator.owner.state.reader import ClusterReader, FolderReader
 
     reader: ClusterReader | FolderReader
     if options.name is not None:
@@ -83,4 +84,4 @@ def _render_site(options: argparse.Namespace) -> tuple[str, str]:
         site = reader.read(is_live=False)
     for gap in site.gaps:
         print(f"warning: {gap}", file=sys.stderr)
-    return name, page.render(site)
+    return name, document.render(site)

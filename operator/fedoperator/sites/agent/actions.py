@@ -7,14 +7,7 @@ from fedoperator.common.formatting import format_bytes
 from fedoperator.kube import errors
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem
-from fedoperator.sites.agent import (
-    disk_space,
-    initial_models,
-    nofollow,
-    opened_sets,
-    privacy_ledgers,
-    storage,
-)
+from fedoperator.sites.agent import disk_space, initial_models, opened_sets, privacy_ledgers
 from fedoperator.sites.agent.audit_recorder import NotRecorded
 from fedoperator.sites.agent.model_actions import ModelActions
 from fedoperator.sites.agent.outgoing_files import Output
@@ -24,7 +17,8 @@ from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, NextStep, TaskState
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.upload import upload_output
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.consent.coverage import Consent
 
 POLL_INTERVAL = 1.0
 """Seconds between checks of the owner's consents."""

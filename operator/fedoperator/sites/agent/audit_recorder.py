@@ -16,14 +16,14 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import recipe_command, script_digests
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.ledger import shared_updates
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.audit import decisions, log
-from fedoperator.sites.audit.log import Entry, Mark
-from fedoperator.sites.audit.uploads import PLAIN, SEALED, SIGNED
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.audit.log import Entry, Mark
+from fedoperator.sites.records.audit.uploads import PLAIN, SEALED, SIGNED
+from fedoperator.sites.records.consent import recipe_command, script_digests
+from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import ParticipantTask, Receipt, Role
 
 _DIGEST_LIMIT = 200

@@ -15,7 +15,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
+from fedoperator.sites.records import nofollow, storage
 from fedtrain import contract
 from fedtrain.contract import CODECS, ParticipantTask, Role
 

@@ -12,7 +12,7 @@ from fedoperator.sites.agent import actions
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState, next_step
-from fedoperator.sites.consent_check import consent_name
+from fedoperator.sites.records.consent.coverage import consent_name
 
 
 def select(listing: Listing) -> dict[str, OfferedTask]:

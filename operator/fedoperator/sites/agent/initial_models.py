@@ -15,9 +15,9 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
-from fedoperator.sites.audit import log, uploads
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.audit import log, uploads
 from fedtrain.contract import MANIFEST_FILE, Role
 
 ALREADY_SENT = Problem(

@@ -14,11 +14,11 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.rounds import activity
 from fedoperator.rounds.activity_text import format_progress
 from fedoperator.rounds.observed import WorkloadState
-from fedoperator.sites.agent import activity_file, nofollow, storage
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.steps import TaskState
-from fedoperator.sites.consent_check import Consent, consent_name
+from fedoperator.sites.records import activity_file, nofollow, storage
+from fedoperator.sites.records.consent.coverage import Consent, consent_name
 from fedtrain.contract import PROGRESS_LIMIT, ProgressRecord, restrict_progress, task_id
 
 SEND_INTERVAL = 5.0

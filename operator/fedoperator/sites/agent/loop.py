@@ -28,7 +28,7 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_status
 from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
-from fedoperator.sites.consent_check import consent_name
+from fedoperator.sites.records.consent.coverage import consent_name
 
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes

@@ -8,7 +8,6 @@ from functools import partial
 from fedoperator.common.formatting import format_bytes
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.model_plan import ModelPlan, Way
 from fedoperator.sites.agent.models import base_models, catch_up, patches, unfinished_downloads
 from fedoperator.sites.agent.models.download import fetch_model
@@ -16,6 +15,7 @@ from fedoperator.sites.agent.request_errors import T, track_request
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.records import base_cache, nofollow, storage
 from fedtrain.contract import Role
 
 
@@ -51,13 +51,13 @@ class ModelActions:
         base, folder = self.offer.base, self.agent.folder
         assert base is not None
 
-        def on_provided(stats: base_models.FileStats | None) -> None:
+        def on_provided(stats: base_cache.FileStats | None) -> None:
             if stats is None:
                 self._log(f"removed a damaged copy of {base.hub}")
             else:
                 self.agent.verified[self.offer.task.uid, base.digest] = stats
 
-        name, files = base_models.subpath(base.digest), self.task.base_files
+        name, files = base_cache.subpath(base.digest), self.task.base_files
         if way is Way.VERIFY_BASE:
             doing = f"verifying the cached base model {base.hub}"
             self._start(name, doing, lambda _: base_models.verify(base, folder), on_provided)

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import WorkloadStatus
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.model_plan import Stock
-from fedoperator.sites.agent.models import base_models, unfinished_downloads
+from fedoperator.sites.agent.models import unfinished_downloads
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
+from fedoperator.sites.records import base_cache, storage
 from fedtrain.contract import Role, is_only_acknowledged
 
 
@@ -53,9 +53,9 @@ def observe_base(agent: Agent, offer: Offer) -> Stock:
     if offer.base is None or offer.task.role is Role.OPEN:
         return Stock()
     stats = agent.verified.get((offer.task.uid, offer.base.digest))
-    path = agent.folder.root / base_models.subpath(offer.base.digest)
+    path = agent.folder.root / base_cache.subpath(offer.base.digest)
     try:
-        is_verified = stats is not None and stats == base_models.stat_files(path)
+        is_verified = stats is not None and stats == base_cache.stat_files(path)
     except OSError:  # the owner is removing the model
         is_verified = False
     return Stock(lacks_base=not is_verified, has_cached_base=path.exists())

@@ -11,7 +11,7 @@ from typing import Self
 
 from fedoperator.protocol.chunks import is_model_file
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.agent import nofollow
+from fedoperator.sites.records import nofollow
 from fedtrain.contract import (
     COUNTS_SIZE_LIMIT,
     MODEL_FILE,

@@ -7,28 +7,21 @@ because the library is part of the training's image, and sees only a copy of the
 """
 
 import json
-import re
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
-from fedoperator.api.consent import DEFAULT_LEDGER, LEDGERS_LIMIT, SiteSettings
+from fedoperator.api.consent import DEFAULT_LEDGER, SiteSettings
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import logged_spending, nofollow, storage
-from fedoperator.sites.agent.ledger import (
-    charges,
-    copies,
-    location,
-    migration,
-    old_noise,
-    shared_updates,
-    task_records,
-)
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.ledger import charges, copies, migration, shared_updates, task_records
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.audit import log
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.ledger import location, logged_spending, old_noise
+from fedoperator.sites.records.ledger.location import Location
+from fedoperator.sites.records.ledger.overview import LACKS_TRAININGS, NO_BUDGET, read_whole
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,
@@ -37,39 +30,11 @@ from fedtrain.contract import (
     is_only_acknowledged,
     read_global_history,
 )
-from fedtrain.contract.spending import PrivateTraining, read_spending
+from fedtrain.contract.spending import read_spending
 from fedtrain.privacy import gaps, ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 
-_LACKS_TRAININGS = "the site's privacy ledger lacks earlier trainings"
-NO_BUDGET = "the data owner has set a privacy limit, and the task has no privacy budget"
-_CHARGE = re.compile(
-    r"`fedtrain privacy charge (\S+) --participant (\S+) --name (\S+) "
-    r"--epsilon ([-+.e\d]+) --delta ([-+.e\d]+)( --shared-noise)? --folder "
-)
-_NOT_COMPARED = "No work starts, because a ledger or the audit log cannot be read."
 _TEXT_LIMIT = 2**28
-
-
-def describe(folder: RunDir) -> dict[str, str]:
-    """What each of the site's ledgers has spent, by the ledger's name."""
-    found = {}
-    for one in location.list_ledgers(folder.root)[:LEDGERS_LIMIT]:
-        name = one.name
-        try:
-            known = _read(one)
-        except (LedgerError, OSError) as error:
-            found[name] = f"The ledger cannot be read: {error}"[:2000]
-        else:
-            found[name] = ("The ledger is new. " if known.is_new else "") + known.summary()
-            if known.owner_limits:
-                found[name] += " A task without a budget also needs `fedtrain privacy allow`."
-    try:
-        losses = logged_spending.find_losses(folder.root)
-    except (LedgerError, OSError):
-        return {name: f"{text} {_NOT_COMPARED}"[:2000] for name, text in found.items()}
-    found |= {name: loss.summarize() for name, loss in losses.items()}
-    return dict(list(found.items())[:LEDGERS_LIMIT])
 
 
 def check_start(
@@ -85,7 +50,7 @@ def check_start(
     name = given.ledger or DEFAULT_LEDGER
     path = shlex.quote(str(Location(folder.root, name).old_folder))
     try:
-        ledgers = {one.name: _read(one) for one in location.list_ledgers(folder.root)}
+        ledgers = {one.name: read_whole(one) for one in location.list_ledgers(folder.root)}
         losses = _find_losses(folder, ledgers)
         uncounted = _uncounted_claims(folder, offer, given, consents)
         part = copies.locate(folder.root, offer, given)
@@ -93,9 +58,7 @@ def check_start(
     except (LedgerError, OSError) as error:
         return ["the site cannot read its privacy ledger", str(error)[:2000]]
     if (loss := losses.get(name)) is not None:
-        what = (
-            _LACKS_TRAININGS if loss.trainings else "the site's privacy ledger has lost its limit"
-        )
+        what = LACKS_TRAININGS if loss.trainings else "the site's privacy ledger has lost its limit"
         return [what, loss.remedies[0][:2000]]
     known = ledgers.get(name)
     # Otherwise a new participant, whose consent names no ledger, would escape the named ones.
@@ -115,7 +78,7 @@ def check_start(
     if uncounted and known.owner_limits:
         claim = uncounted[0]
         return [
-            _LACKS_TRAININGS,
+            LACKS_TRAININGS,
             f"copy the folder privacy/ of the claim {claim} to {path}/{claim}/privacy",
         ]
     return check_history(folder, offer, given) or unfit
@@ -147,31 +110,14 @@ def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[str
     try:
         known = ledger.read(copies.locate(folder.root, offer, given).folder)
         ledgers = location.list_ledgers(folder.root) if earlier else []
-        parts = [part for one in ledgers for part in _read(one).site]
+        parts = [part for one in ledgers for part in read_whole(one).site]
         found = list(gaps.explain(earlier, task.participant, known, parts))
         # Only a pod sees the ledger that a version before 0.3.0 has left on a claim, and checks it.
         if given.scratch is None or known.count_of(task.uid) or is_recent:
             found += gaps.explain([current], task.participant, known, [known])
     except (LedgerError, OSError) as error:
         return ["the site cannot read its privacy ledger", str(error)[:2000]]
-    return [_LACKS_TRAININGS, found[0][:2000]] if found else []
-
-
-def read_missing(refusals: Sequence[str]) -> tuple[PrivateTraining, str] | None:
-    """The training and participant that `check_start` has asked the owner to charge, according to
-    a consent's status. Other refusals may quote the coordinator, so they are not searched."""
-    if list(refusals[-2:-1]) != [_LACKS_TRAININGS] or not (found := _CHARGE.search(refusals[-1])):
-        return None
-    uid, participant, name, epsilon, delta, shared = found.groups()
-    training = PrivateTraining(
-        name=name,
-        uid=uid,
-        epsilon=float(epsilon),
-        delta=float(delta),
-        shares_noise=bool(shared),
-        accepted={},
-    )
-    return training, participant
+    return [LACKS_TRAININGS, found[0][:2000]] if found else []
 
 
 def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:
@@ -224,7 +170,7 @@ def _check_update(task: ParticipantTask, part: Location) -> Problem | None:
 
 
 def _record_unbounded(task: ParticipantTask, whole: Location) -> Problem | None:
-    known = _read(whole)
+    known = read_whole(whole)
     if not known.allows_unbounded(task.uid):
         why = "the task has no privacy budget, and a limit is set"
         return charges.withhold("BudgetRequired", why)
@@ -267,9 +213,3 @@ def _uncounted_claims(
             claims.add(other.scratch.claim_name)
     roots = (whole.folder, whole.old_folder)
     return sorted(c for c in claims if not any((r / c / ledger.FOLDER).exists() for r in roots))
-
-
-def _read(whole: Location) -> Ledger:
-    """Read a ledger, after marking it as a site's, so that all its parts count together."""
-    ledger.mark_site(whole.folder)
-    return ledger.read(whole.folder)

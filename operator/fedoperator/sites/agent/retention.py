@@ -10,9 +10,9 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.rounds import kept_failures
 from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import base_models, unfinished_downloads
 from fedoperator.sites.agent.runner.base import Runner
+from fedoperator.sites.records import nofollow, storage
 from fedtrain.contract import Role
 
 UNSENT_RETENTION = 30 * 24 * 3600.0

@@ -13,7 +13,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import key_file, loop, storage
+from fedoperator.sites.agent import key_file, loop
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.consent.context import Coordinator
@@ -30,6 +30,7 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.trust import Trust
+from fedoperator.sites.records import storage
 
 _log = logging.getLogger(__name__)
 

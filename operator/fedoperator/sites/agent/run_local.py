@@ -15,11 +15,9 @@ from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import joining, key_file, loop, storage
+from fedoperator.sites.agent import joining, key_file, loop
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.consent.roster_check import IdentityFolder
-from fedoperator.sites.agent.consent.scripts import SiteScripts
 from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner.local_hub import LocalHub
@@ -29,6 +27,9 @@ from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.consent.roster_check import IdentityFolder
+from fedoperator.sites.records.consent.script_digests import SiteScripts
 from fedtrain import contract
 
 

@@ -11,7 +11,6 @@ from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.audit_recorder import AuditRecorder
 from fedoperator.sites.agent.check.checks import Checks
 from fedoperator.sites.agent.consent.base import ConsentStore
@@ -24,6 +23,7 @@ from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.records import base_cache, storage
 from fedtrain.contract import ProgressRecord
 
 
@@ -96,7 +96,7 @@ class Agent:
     duplicate_error: str = ""
     resident: frozenset[str] = frozenset()
     takes_progress: bool = False
-    verified: dict[tuple[str, str | None], base_models.FileStats] = field(default_factory=dict)
+    verified: dict[tuple[str, str | None], base_cache.FileStats] = field(default_factory=dict)
     checks: Checks = field(default_factory=Checks)
     swept_at: float = field(default_factory=time.monotonic)
     shown_at: float | None = None

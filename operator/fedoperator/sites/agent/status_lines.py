@@ -7,7 +7,7 @@ from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
-from fedoperator.sites.consent_check import consent_name
+from fedoperator.sites.records.consent.coverage import consent_name
 from fedtrain.contract import Role
 
 _ACTIVITIES = {

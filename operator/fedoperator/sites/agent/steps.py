@@ -22,10 +22,10 @@ from fedoperator.rounds.observed import (
 )
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
 from fedoperator.sites.agent.ledger.charges import NOT_CHARGED
-from fedoperator.sites.agent.ledger.old_noise import PREDICTABLE_NOISE
 from fedoperator.sites.agent.model_plan import ModelPlan, Stock, plan_model
 from fedoperator.sites.agent.opened_sets import SET_CHANGED
 from fedoperator.sites.agent.transport.meter import TransferStatus
+from fedoperator.sites.records.ledger.old_noise import PREDICTABLE_NOISE
 from fedtrain.contract import UNIT_UNCONFIRMED, Exit, Product, Role, is_only_acknowledged
 
 CONSENT_MISSING = "ConsentMissing"

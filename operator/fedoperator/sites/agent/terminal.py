@@ -7,8 +7,8 @@ from datetime import datetime
 from pathlib import Path
 
 from fedoperator.common import escape
+from fedoperator.sites.records.storage import LOG_FILE
 
-LOG_FILE = "agent.log"
 """The file in the agent's folder with its latest messages; `agent.log.1` has those before."""
 
 LOG_LIMIT = 2**20

@@ -7,10 +7,10 @@ from typing import Any, TypeVar
 
 from fedoperator.protocol.offers import InvalidOffer
 from fedoperator.rounds.observed import Problem
-from fedoperator.sites.agent import nofollow
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.agent.transport.meter import Meter, TransferStatus
+from fedoperator.sites.records import nofollow
 
 MAX_CONCURRENT_TRANSFERS = 4
 """Maximum number of models and outputs that the agent transfers at the same time; others wait."""

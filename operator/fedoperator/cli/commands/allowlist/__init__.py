@@ -28,13 +28,13 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.cli.commands.allowlist import sync
     from fedoperator.client.kube import KubeClient
+    from fedoperator.owner import allowlist_sync
 
     server = KubeClient(options.namespace, options.kubeconfig, options.context)
-    if not sync.serves_allowlists(server):
+    if not allowlist_sync.serves_allowlists(server):
         raise UsageError("this cluster has no CRD FederatedAllowlist; upgrade the site's chart")
-    entries = sync.update(server)
+    entries = allowlist_sync.update(server)
     for entry in entries:
         print(escape.line(f"{entry.name} may run {entry.image}"))
     if not entries:

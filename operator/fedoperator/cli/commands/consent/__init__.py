@@ -10,8 +10,8 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 
 if TYPE_CHECKING:
-    from fedoperator.cli.commands.consent.answer import Store
-    from fedoperator.cli.commands.consent.choices import Choices
+    from fedoperator.owner.answer import Store
+    from fedoperator.owner.choices import Choices
 
 DATA = "DATA"
 """Without Kubernetes, the variable through which a script gets the --data directory."""
@@ -141,21 +141,21 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.cli.commands.consent import answer, choices
-    from fedoperator.sites.agent.consent import comparison, earlier, prompt
-    from fedoperator.sites.agent.consent.file_store import FileConsentStore
+    from fedoperator.owner import answer, choices
+    from fedoperator.sites.records.consent import comparison, earlier, prompt, specs
+    from fedoperator.sites.records.consent.folder import ConsentFolder
 
     consents = open_store(options)
     consent = consents.read(options.name)
-    spec = prompt.refuse_spec(consent)
+    spec = specs.refuse_spec(consent)
     if not options.refuse:
-        until = options.until or datetime.now(UTC) + prompt.DEFAULT_VALIDITY
+        until = options.until or datetime.now(UTC) + specs.DEFAULT_VALIDITY
         on_cluster = options.out is None
         last = earlier.find(consent, filter(None, consents.read_all().values()))
         proposed = prompt.propose_spec(consent, last, until)
         wanted = choices.apply(consent, proposed, read_choices(options), on_cluster=on_cluster)
         shown = consent
-        if not isinstance(consents, FileConsentStore):
+        if not isinstance(consents, ConsentFolder):
             wanted = consents.add_identity(wanted)
             shown = consents.add_roster(consent, wanted)
         try:
@@ -172,7 +172,7 @@ def run(options: argparse.Namespace) -> int:
             raise UsageError(
                 "no answer received, so nothing was saved; run this in a terminal"
             ) from error
-        spec = agreed or prompt.decline_spec(consent)
+        spec = agreed or specs.decline_spec(consent)
     print(escape.line(answer.save(consents, consent, spec, is_refusal=options.refuse)))
     return 0
 
@@ -180,23 +180,23 @@ def run(options: argparse.Namespace) -> int:
 def open_store(options: argparse.Namespace) -> "Store":
     """The consents in the --out directory if there is one, otherwise those on the cluster."""
     if options.out is not None:
-        from fedoperator.cli import own_site
-        from fedoperator.sites.agent.consent.file_store import FileConsentStore
+        from fedoperator.owner import own_site
+        from fedoperator.sites.records.consent.folder import ConsentFolder
 
         if own_site.is_copy(options.out):
             raise UsageError(
                 f"--out {options.out} is only a copy, so your answer would not reach the site; "
                 "pass the site's namespace as -n, or start `fedtrain site run` in that directory"
             )
-        return FileConsentStore(options.out.resolve() / "consents")
-    from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
+        return ConsentFolder(options.out.resolve() / "consents")
     from fedoperator.client.kube import KubeClient
+    from fedoperator.owner.cluster_store import ClusterConsentStore
 
     return ClusterConsentStore(KubeClient(options.namespace, options.kubeconfig, options.context))
 
 
 def read_choices(options: argparse.Namespace) -> "Choices":
-    from fedoperator.cli.commands.consent.choices import Choices
+    from fedoperator.owner.choices import Choices
 
     return Choices(
         data=options.data,
@@ -215,7 +215,7 @@ def read_choices(options: argparse.Namespace) -> "Choices":
 
 
 def _parse_date(text: str) -> datetime:
-    from fedoperator.cli.commands.consent import choices
+    from fedoperator.owner import choices
 
     try:
         return choices.parse_expiry(text)

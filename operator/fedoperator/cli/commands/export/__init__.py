@@ -20,7 +20,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.rounds import card_facts
 from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import results
+from fedoperator.sites.records.results import final_models
 from fedtrain.cards import model_card, recipe_file
 from fedtrain.common import installation
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, TrainingFacts
@@ -46,7 +46,7 @@ class Located:
     """
 
     folder: Path
-    origin: Training | results.Origin | None = None
+    origin: Training | final_models.Origin | None = None
     base: Path | None = None
     settings: RecipeSettings | None = None
     training: Training | None = None
@@ -121,7 +121,7 @@ def run(options: argparse.Namespace, use: Use | None = None) -> int:
         if not training_reader.is_run_dir(options.folder):
             raise UsageError(f"--adapted: {given} is not a run directory; omit the flag")
         return export_training(training_reader.resolve(options.folder, options), options, use=use)
-    if (found := results.find_result(given)) is not None:
+    if (found := final_models.find_result(given)) is not None:
         return use(_locate_result(found, options), options)
     folder = model_folder(given)
     if folder == given:
@@ -215,8 +215,8 @@ def _is_adapter(folder: Path) -> bool:
 
 def _locate_result(folder: Path, options: argparse.Namespace) -> Located:
     """A site's result without the site's own figures, so that its export can be passed on."""
-    result, model = results.read_result(folder), model_folder(folder)
-    base = results.find_base(folder, result) if _needs_base(model, options) else None
+    result, model = final_models.read_result(folder), model_folder(folder)
+    base = final_models.find_base(folder, result) if _needs_base(model, options) else None
     return Located(model, result.origin, base, result.recipe)
 
 
@@ -262,8 +262,8 @@ def model_folder(given: Path) -> Path:
 def last_model(given: Path) -> Path:
     """The latest model's directory if `given` is a run directory, the received model if it is a
     site's result or folder, and otherwise `given` itself."""
-    if (result := results.find_result(given)) is not None:
-        return result / results.RECEIVED
+    if (result := final_models.find_result(given)) is not None:
+        return result / final_models.RECEIVED
     status = given / "status.yaml"
     try:
         if not status.exists():

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from fedoperator.api.training import Training
-from fedoperator.cli import own_site, parsing
+from fedoperator.cli import parsing
 from fedoperator.cli.commands.logs import files, selection
 from fedoperator.cli.commands.logs.files import FileLogs
 from fedoperator.cli.commands.logs.pods import PodLogs
@@ -15,6 +15,7 @@ from fedoperator.cli.commands.logs.selection import Contents, LogFilter, LogSour
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
+from fedoperator.owner import own_site
 from fedoperator.rounds import evaluation
 from fedtrain.contract import Role
 

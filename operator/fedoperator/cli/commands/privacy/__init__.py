@@ -12,10 +12,11 @@ from typing import Any
 
 from fedoperator.api.base import NAME_PATTERN, UID_PATTERN
 from fedoperator.cli import parsing, table
-from fedoperator.cli.commands.privacy import ledger_check, ledger_text, lost_ledger
+from fedoperator.cli.commands.privacy import lost_ledger
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.agent.ledger import location, old_noise
-from fedoperator.sites.audit import ledger_changes
+from fedoperator.owner.ledger import ledger_check, ledger_text
+from fedoperator.sites.records.audit import ledger_changes
+from fedoperator.sites.records.ledger import location, old_noise
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger
 from fedtrain.privacy.ledger_ids import Update, repeat

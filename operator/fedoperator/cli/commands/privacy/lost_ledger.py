@@ -3,9 +3,9 @@
 import argparse
 from pathlib import Path
 
-from fedoperator.cli.commands.privacy import ledger_check, ledger_text
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.audit import ledger_changes
+from fedoperator.owner.ledger import ledger_check, ledger_text
+from fedoperator.sites.records.audit import ledger_changes
 from fedtrain.contract.spending import PrivateTraining
 from fedtrain.privacy import gaps, ledger
 

@@ -19,7 +19,7 @@ from fedoperator.client.volumes.temporary_pod import Mount
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import claims
-from fedoperator.sites.agent.runner.workloads import CLAIM as SITE_CLAIM
+from fedoperator.sites.records.storage import CLAIM as SITE_CLAIM
 
 
 def run(name: str, words: Sequence[str], options: argparse.Namespace) -> int:

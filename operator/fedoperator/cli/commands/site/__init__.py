@@ -1,140 +1,23 @@
-"""`fedtrain site run --join INVITATION --out OUT`: run the agent of a site."""
+"""`fedtrain site`: the commands of a site, and those that invite one."""
 
-import argparse
-import re
-from pathlib import Path
-
-from fedoperator.api import base
-from fedoperator.api.base import NAME_LIMIT as NAME_LIMIT
-from fedoperator.api.base import NAME_PATTERN as NAME_PATTERN
 from fedoperator.cli import parsing
-from fedoperator.cli.commands.site import add, check, invite, join, listing, log, models, roster
-from fedoperator.common.errors import UsageError
+from fedoperator.cli.commands.site import (
+    add,
+    check,
+    invite,
+    join,
+    listing,
+    log,
+    models,
+    roster,
+    run,
+)
 
 ABOUT = "Join a coordinator's trainings from behind your own firewall, or invite such a site."
-RUN = """\
-Start the site agent, which connects to a coordinator's gateway and runs this site's tasks
-locally. It makes only outbound connections, and runs nothing without your consent, which you give
-on the page of --ui, at its prompt, or with `fedtrain consent`.
-
-With --join, it makes the site's keys and sends their public parts to the coordinator. OUT then
-remembers the gateway, and has the signing key in identity/. Without an invitation, pass URL, --name
-and --scripts, and send the coordinator the FederatedSite that the agent prints.
-
-To resume after Ctrl-C or a crash, rerun the same command. OUT contains key (keep it private),
-consents/, results/ (final models), audit/ (for `fedtrain site log`), agent.log, logs/ (script
-output), privacy-ledgers/ (back it up), opened/ (a key holder's record; keep it), scratch/, base/
-(cached base models) and exchange/ (models and updates)."""
-
-EXIT_CODES = {1: "refused", 130: "stopped by Ctrl-C"}
 
 
 def add_parser(commands: parsing.Commands) -> None:
     site = commands.add_parser("site", help="run or register a remote site", description=ABOUT)
     subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    invite.add_parser(subcommands)
-    join.add_parser(subcommands)
-    roster.add_parser(subcommands)
-    add.add_parser(subcommands)
-    check.add_parser(subcommands)
-    listing.add_parser(subcommands)
-    log.add_parser(subcommands)
-    models.add_parser(subcommands)
-    run = parsing.add_command(
-        subcommands, "run", help="run the site agent", description=RUN, exits=EXIT_CODES
-    )
-    run.add_argument(
-        "url", metavar="URL", nargs="?", help="gateway URL, e.g. https://fed.example.org"
-    )
-    run.add_argument("--join", metavar="INVITATION", nargs="+", help=join.INVITATION_HELP)
-    run.add_argument("--ui", action="store_true", help="also serve the page of `fedtrain ui`")
-    run.add_argument(
-        "--name",
-        type=parsing.parse_name,
-        help="site name, as in the training's manifest",
-    )
-    run.add_argument(
-        "--scripts",
-        metavar="DIR",
-        type=_folder,
-        help="working directory for trainer commands",
-    )
-    run.add_argument(
-        "--out", metavar="OUT", type=Path, required=True, help="directory for the agent's state"
-    )
-    run.add_argument(
-        "--ca",
-        metavar="FILE",
-        type=Path,
-        help="trust only the CAs in this PEM file (default: the invitation's, or the system's)",
-    )
-    run.add_argument(
-        "--jobs",
-        metavar="N",
-        type=parsing.parse_ranks,
-        help=(
-            "maximum number of concurrent ranks; tasks also wait for their GPUs, which you can "
-            "choose with CUDA_VISIBLE_DEVICES (default: the number of cores)"
-        ),
-    )
-    run.add_argument(
-        "--resident",
-        metavar="DURATION",
-        type=_idle_limit,
-        help=(
-            "if a training has `pods: Resident`, keep its script running for up to DURATION after "
-            "each task, e.g. 10m; a waiting script keeps its data loaded and holds its GPUs "
-            "(default: start new processes for each task)"
-        ),
-    )
-    run.add_argument(
-        "--identity",
-        metavar="DIR",
-        type=_folder,
-        help="identity directory from `fedtrain keys accept`, used to sign updates",
-    )
-    run.add_argument(
-        "--yes",
-        action="store_true",
-        help="approve every request without prompting; a privacy limit still applies, "
-        "and no roster is accepted",
-    )
-    run.set_defaults(act=_run, fail=run.error)
-
-
-def _run(options: argparse.Namespace) -> int:
-    from fedoperator.sites.agent import joining, run_local
-
-    if options.join and (options.url or options.name or options.identity):
-        raise UsageError("--join sets URL, --name and --identity, so leave them out")
-    is_complete = options.url and options.name and options.scripts
-    if not (options.join or is_complete or joining.read_membership(joining.KeyFolder(options.out))):
-        options.fail("pass --join with your invitation, or else URL, --name and --scripts")
-    return run_local.run(
-        run_local.SiteOptions(
-            url=options.url,
-            name=options.name,
-            scripts=options.scripts,
-            out=options.out,
-            ca=options.ca,
-            jobs=options.jobs,
-            allow_all=options.yes,
-            identity=options.identity,
-            resident=options.resident,
-            invitation=options.join and joining.read_invitation("".join(options.join)),
-            ui=options.ui,
-        )
-    )
-
-
-def _folder(text: str) -> Path:
-    if not Path(text).is_dir():
-        raise argparse.ArgumentTypeError(f"{text!r} is not a folder")
-    return Path(text)
-
-
-def _idle_limit(text: str) -> str:
-    is_duration = len(text) <= 24 and re.fullmatch(base.DURATION_PATTERN, text)
-    if not (is_duration and base.parse_duration(text)):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a duration; use a value like 90s or 10m")
-    return text
+    for command in (invite, join, roster, add, check, listing, log, models, run):
+        command.add_parser(subcommands)

@@ -4,6 +4,7 @@ import argparse
 import re
 
 from fedoperator.api import base
+from fedoperator.api.consent import TRIAL_TIME_LIMIT
 from fedoperator.cli import parsing
 from fedoperator.cli.commands import consent
 
@@ -19,7 +20,6 @@ Nothing of the data leaves the site, and no privacy budget is spent. The agent d
 and sends at most 4 MiB of filler. The check changes neither your consent nor its data, and Ctrl-C
 stops it."""
 
-TIME_LIMIT = "10m"
 EXIT_CODES = {0: "the check has passed", 1: "it has failed, or has not run to its end"}
 
 
@@ -37,7 +37,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--time-limit",
         metavar="DURATION",
         type=_parse_time_limit,
-        default=TIME_LIMIT,
+        default=TRIAL_TIME_LIMIT,
         help="stop the script after DURATION; the check passes if it has made steps by then "
         "(default: %(default)s)",
     )

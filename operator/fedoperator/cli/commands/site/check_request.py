@@ -9,19 +9,18 @@ from pathlib import Path
 
 from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
 from fedoperator.cli.commands import consent as consent_command
-from fedoperator.cli.commands.consent import choices
-from fedoperator.cli.commands.consent.answer import Store
-from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
-from fedoperator.cli.commands.site import claim_reader, trial_request
 from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
+from fedoperator.owner import choices, claim_reader, trial_request
+from fedoperator.owner.answer import Store
+from fedoperator.owner.cluster_store import ClusterConsentStore
 from fedoperator.protocol import filler
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.check import files, findings
-from fedoperator.sites.agent.consent import comparison, earlier, layout, prompt, request_text
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent import comparison, earlier, layout, prompt, request_text
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.trial import files, findings
 
 _POLL_INTERVAL = 0.25
 

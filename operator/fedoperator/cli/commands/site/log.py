@@ -3,19 +3,13 @@
 import argparse
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from fedoperator.cli import parsing, table
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.audit import formats, log, verify
-from fedoperator.sites.audit.log import Mark
-from fedoperator.sites.audit.verify import Verdict
-
-if TYPE_CHECKING:
-    from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.audit import formats, log
+from fedoperator.sites.records.audit.log import Mark
 
 DESCRIPTION = """\
 Show the site's audit log: each consent that was given, changed or withdrawn, each task that
@@ -24,8 +18,6 @@ a line was changed or removed.
 
 Without Kubernetes, pass the directory of `fedtrain site run` as --out. On a cluster, a temporary
 pod reads the agent's claim, which also works after `helm uninstall`."""
-
-_RESULTS = "results"
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -62,13 +54,16 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    from fedoperator.sites.records.audit.inspection import check_folder
+
     if options.out is not None and options.copy is not None:
         raise UsageError(f"--copy is for a cluster; the files are already in {options.out}")
     try:
         if options.out is not None:
             verdict = check_folder(options.out, options.expect)
         elif options.copy is not None:
-            verdict = _copy(options)
+            _copy(options)
+            verdict = check_folder(options.copy, options.expect)
         else:
             with tempfile.TemporaryDirectory() as folder:
                 _fetch(options, Path(folder), [log.FOLDER])
@@ -91,67 +86,25 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def check_folder(
-    root: Path, expected: Mark | None = None, sink: Callable[[log.Entry], None] | None = None
-) -> Verdict:
-    """Verify the log in an agent's folder; see `verify.verify`. Raises UsageError and OSError."""
-    from fedoperator.api.consent import ConsentSpec
-    from fedoperator.sites.agent.consent.file_store import FileConsentStore
-    from fedoperator.sites.audit import decisions
-
-    if not any((root / name).is_dir() for name in (log.FOLDER, "consents", "sent")):
-        raise UsageError(f"--out {root} is not the folder of a site's agent")
-    consents = FileConsentStore(root / "consents").read_all()
-    marks = _collect_marks(root, consents) | ({} if expected is None else {"--expect": expected})
-    decided: list[log.Entry] = []
-
-    def pass_on(entry: log.Entry) -> None:
-        assert sink is not None
-        sink(entry)
-        if entry["event"] in decisions.EVENTS:
-            decided.append(entry)
-
-    verdict = verify.verify(log.read_lines(root), marks, sink and pass_on)
-    latest = decisions.find_latest(decided or verdict.entries)
-    specs = {name: None if one is None else one.spec for name, one in consents.items()}
-    verdict.notes.extend(
-        f"the consent {name} has changed, which the agent has not recorded yet"
-        for name in sorted(specs.keys() | latest.keys())
-        if decisions.list_changes(name, specs.get(name, ConsentSpec()), latest.get(name))
-    )
-    return verdict
-
-
-def _collect_marks(root: Path, consents: Mapping[str, "Consent | None"]) -> dict[str, Mark]:
-    head = log.read_head(root)
-    marks = {} if head == log.START else {f"{log.FOLDER}/{log.HEAD_FILE}": head}
-    for name, consent in consents.items():
-        if consent is not None and consent.status.log is not None:
-            try:
-                marks[f"the consent {name}"] = log.parse_mark(consent.status.log)
-            except ValueError as error:
-                raise UsageError(f"status.log of the consent {name}: {error}") from error
-    return marks
-
-
-def _copy(options: argparse.Namespace) -> Verdict:
+def _copy(options: argparse.Namespace) -> None:
     """Copy into a temporary directory first, so that a partial copy never looks complete."""
+    from fedoperator.sites.records.results import final_models
+
     target: Path = options.copy
     if target.exists() and (not target.is_dir() or any(target.iterdir())):
         raise UsageError(f"--copy {target} already exists; name a new directory")
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=target.parent, prefix=".fedtrain-") as folder:
         (copy := Path(folder, "copy")).mkdir(mode=0o700)
-        _fetch(options, copy, [log.FOLDER, _RESULTS])
+        _fetch(options, copy, [log.FOLDER, final_models.FOLDER])
         copy.rename(target)
-    for path in (target / log.FOLDER, *sorted((target / _RESULTS).glob("*"))):
+    for path in (target / log.FOLDER, *sorted((target / final_models.FOLDER).glob("*"))):
         print(escape.line(f"copied {path}"))
-    return check_folder(target, options.expect)
 
 
 def _fetch(options: argparse.Namespace, root: Path, folders: list[str]) -> None:
-    from fedoperator.cli.commands.site import claim_reader
     from fedoperator.client.kube import KubeClient
+    from fedoperator.owner import claim_reader
 
     remedy = "set KUBECONFIG, or pass the agent's directory as --out"
     server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)

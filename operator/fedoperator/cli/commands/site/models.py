@@ -40,13 +40,12 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.sites.agent.models import base_models
+    from fedoperator.sites.records import base_cache
 
     if not (options.out / "sent").is_dir():
         raise UsageError(f"--out {options.out} is not the folder of a site's agent")
     kept = {
-        model.path.name[:_ID_LENGTH]: model
-        for model in base_models.list_cached(RunDir(options.out))
+        model.path.name[:_ID_LENGTH]: model for model in base_cache.list_cached(RunDir(options.out))
     }
     if options.remove is not None:
         if options.remove not in kept:
@@ -60,7 +59,7 @@ def run(options: argparse.Namespace) -> int:
         return 0
     rows = []
     for id, model in kept.items():
-        size = sum(size for size, _, _ in base_models.stat_files(model.path).values())
+        size = sum(size for size, _, _ in base_cache.stat_files(model.path).values())
         name, commit = (model.source.hub, model.source.commit) if model.source else ("?", "?")
         rows.append((id, name, commit, format_bytes(size)))
     table.print_table(("id", "model", "commit", "size"), rows)

@@ -30,8 +30,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.cli import own_site
-    from fedoperator.cli.commands.site import proposed_roster
+    from fedoperator.owner import own_site, proposed_roster
 
     if (site := own_site.resolve(options)) is None or len(site.consents) != 1:
         raise UsageError("name one request as TRAINING.PARTICIPANT, and its site with --out or -n")

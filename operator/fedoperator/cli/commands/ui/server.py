@@ -16,13 +16,13 @@ from urllib.parse import parse_qsl
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler
 
-from fedoperator.cli.commands.consent.request_form import FieldError
 from fedoperator.cli.commands.ui.guard import RESPONSE_HEADERS, Guard
 from fedoperator.cli.commands.ui.listener import Listener
-from fedoperator.cli.commands.ui.site import Site
 from fedoperator.cli.commands.ui.target import Target
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.owner.actions import Site
+from fedoperator.owner.form.request_form import FieldError
 from fedoperator.report import shell
 from fedoperator.report.forms import Live
 

@@ -5,16 +5,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from fedoperator.cli import own_site
-from fedoperator.cli.commands.consent.cluster_store import ClusterConsentStore
-from fedoperator.cli.commands.site.page import reader
-from fedoperator.cli.commands.ui.site import Site
 from fedoperator.cli.commands.ui.trainings import Trainings
 from fedoperator.client import training_reader
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.common.errors import UsageError
+from fedoperator.owner import own_site
+from fedoperator.owner.actions import Site
+from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.state import reader
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records.consent.folder import ConsentFolder
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +62,7 @@ def resolve(options: argparse.Namespace) -> Target:
             "the site's namespace as -n, or read the copy with `fedtrain report`"
         )
     if own_site.is_agent_folder(root):
-        return Target(site=Site(FileConsentStore(root / "consents"), reader.FolderReader(root)))
+        return Target(site=Site(ConsentFolder(root / "consents"), reader.FolderReader(root)))
     raise UsageError(
         f"--out {options.out} is not the directory of `fedtrain site run` or `fedtrain run`; "
         "start one of them first"

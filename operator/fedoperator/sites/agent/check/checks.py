@@ -11,9 +11,14 @@ from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.agent.check import files
 from fedoperator.sites.agent.check.trial import Candidate, Tools, Trial
-from fedoperator.sites.consent_check import Consent, consent_name, find_violations, is_expired
+from fedoperator.sites.records.consent.coverage import (
+    Consent,
+    consent_name,
+    find_violations,
+    is_expired,
+)
+from fedoperator.sites.records.trial import files
 from fedtrain.contract import Role
 
 _SWEEP_INTERVAL = 600.0

@@ -2,24 +2,15 @@
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from fedoperator.protocol import filler
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.agent.transport.responses import Response
+from fedoperator.sites.records.trial.findings import LineSpeed
 
 _FIRST_BYTES = 32 * 1024
 _SECONDS = 2.0  # for each direction
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LineSpeed:
-    """Bytes per second over one connection, or None if `error` prevented the measurement."""
-
-    up: float | None = None
-    down: float | None = None
-    error: str = ""
 
 
 def measure_line(client: GatewayClient) -> LineSpeed:

@@ -26,20 +26,20 @@ from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
 from fedoperator.runtime.local_commands import NO_IMAGE, TRIAL_SCRATCH
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import recipe_command
-from fedoperator.sites.agent import storage
-from fedoperator.sites.agent.check import files, findings, line
+from fedoperator.sites.agent.check import line
 from fedoperator.sites.agent.check.stand_in import StandIn
 from fedoperator.sites.agent.consent.base import ConsentStore, check_base_copy
-from fedoperator.sites.agent.models import base_models, download
-from fedoperator.sites.agent.network import wording
+from fedoperator.sites.agent.models import download
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner.base import Runner, is_misplaced
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError, RequestCancelled
-from fedoperator.sites.audit import log
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records import base_cache, storage
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.consent import network_text, recipe_command
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.trial import files, findings
 from fedtrain.contract import DATA_ENV, ModelRef, Role
 
 T = TypeVar("T")
@@ -119,7 +119,7 @@ class Trial:
         self._findings: list[str] = []
         self._details: list[str] = []
         self._has_global_model = False
-        self._speed: line.LineSpeed | None = None
+        self._speed: findings.LineSpeed | None = None
         self._need: findings.DiskNeed | None = None
         self._steps = self._run()
 
@@ -148,7 +148,7 @@ class Trial:
             while (network := read_network()) is None and not self.stop_reason:
                 yield "checking whether NetworkPolicies are enforced"
             if network is not None:
-                self._findings.append(f"Network: {wording.describe(network)}")
+                self._findings.append(f"Network: {network_text.describe(network)}")
         if self._need is not None:
             self._findings.append(f"Disk: {self._need.describe()}")
         if self._speed is not None:
@@ -170,7 +170,7 @@ class Trial:
         # The filler goes first, so that neither its size nor its timing can depend on the data.
         self._speed = yield from self._measure_line()
         base = None if has_copy else offer.base
-        is_cached = base is None or (folder.root / base_models.subpath(base.digest)).exists()
+        is_cached = base is None or (folder.root / base_cache.subpath(base.digest)).exists()
         model_size = sum(found.task.files.values()) if _has_global_model(found) else 0
         self._check_disk(base=0 if base is None or is_cached else base.size, model=model_size)
         if base is not None:
@@ -194,13 +194,13 @@ class Trial:
             yield from self._pause("waiting for the coordinator to offer a task")
         return found
 
-    def _measure_line(self) -> Steps[line.LineSpeed]:
+    def _measure_line(self) -> Steps[findings.LineSpeed]:
         client, started = self._tools.client.fork(), time.monotonic()
         future = self._watch(client.run_in_thread(lambda: line.measure_line(client)))
         try:
             while not future.done():
                 if time.monotonic() - started > _REQUEST_SECONDS:
-                    return line.LineSpeed(error=f"no result within {_REQUEST_SECONDS:.0f} s")
+                    return findings.LineSpeed(error=f"no result within {_REQUEST_SECONDS:.0f} s")
                 yield from self._pause("measuring the line with filler")
             return future.result()
         finally:

@@ -1,1 +1,1 @@
-"""Stores the data owner's consents, as files or as FederatedConsents, and asks for new ones."""
+"""Checks offers against the consents, as files or as FederatedConsents, and asks for new ones."""

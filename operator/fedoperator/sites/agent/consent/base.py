@@ -7,7 +7,7 @@ from typing import Protocol
 
 from fedoperator.api.consent import CheckRequest, NetworkReport, SiteSettings
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import Role
 
 

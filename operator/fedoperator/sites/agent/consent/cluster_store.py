@@ -20,17 +20,22 @@ from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import allowlist
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.chart_settings import ChartSettings
-from fedoperator.sites.agent.consent import earlier, shared_noise
 from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
 from fedoperator.sites.agent.consent.context import Coordinator, with_context
 from fedoperator.sites.agent.ledger.recent import RecentAnswers
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.network.check import NetworkCheck
-from fedoperator.sites.consent_check import Consent, consent_name, find_violations, parse_consent
-from fedoperator.sites.recipe_command import check_answers
+from fedoperator.sites.records.consent import allowlist, earlier, shared_noise
+from fedoperator.sites.records.consent.coverage import (
+    Consent,
+    consent_name,
+    find_violations,
+    parse_consent,
+)
+from fedoperator.sites.records.consent.recipe_command import check_answers
+from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import ParticipantTask, Role, strategy_info
 
 
@@ -70,7 +75,7 @@ class ClusterConsentStore:
             unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
             new = consent.with_request(offer, now, [*violations, *unmet])
             if is_newest:  # otherwise the status is not written
-                describe = partial(privacy_ledgers.describe, self.folder)
+                describe = partial(overview.describe, self.folder)
                 new = new.with_status(ledgers=self._spending.get(self.folder.root, (), describe))
             new = new.with_status(waiting=self.explain_wait(name), resident=self.chart.resident)
             context = self.coordinator.describe(offer, consent)

@@ -7,7 +7,7 @@ from fedoperator.api.consent import RequestContext
 from fedoperator.common import escape
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import Role
 
 

@@ -6,14 +6,11 @@ prompt, with `fedtrain consent`, or in an editor.
 
 import contextlib
 import os
-import shlex
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from pathlib import Path
 
-from fedoperator.api.consent import NO_ROSTER, CheckRequest, ConsentSpec, Permissions, SiteSettings
+from fedoperator.api.consent import NO_ROSTER, CheckRequest, Permissions, SiteSettings
 from fedoperator.api.site import OWNER_FIELDS
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -21,7 +18,9 @@ from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.consent import (
+from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
+from fedoperator.sites.agent.consent.context import Coordinator, with_context
+from fedoperator.sites.records.consent import (
     comparison,
     earlier,
     person,
@@ -31,18 +30,13 @@ from fedoperator.sites.agent.consent import (
     specs,
     yaml_file,
 )
-from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
-from fedoperator.sites.agent.consent.context import Coordinator, with_context
-from fedoperator.sites.agent.consent.roster_check import NOT_ACCEPTED, IdentityFolder
-from fedoperator.sites.agent.consent.script_copies import ScriptCopies
-from fedoperator.sites.agent.consent.scripts import SiteScripts
-from fedoperator.sites.agent.consent.yaml_file import ConsentFile
-from fedoperator.sites.consent_check import NO_REQUESTS, Consent, consent_name, find_violations
-from fedoperator.sites.recipe_command import check_answers, find_person
+from fedoperator.sites.records.consent.coverage import Consent, consent_name, find_violations
+from fedoperator.sites.records.consent.folder import ConsentFolder
+from fedoperator.sites.records.consent.recipe_command import check_answers, find_person
+from fedoperator.sites.records.consent.roster_check import NOT_ACCEPTED, IdentityFolder
+from fedoperator.sites.records.consent.script_digests import SiteScripts
+from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import DATA_ENV, is_disk_full
-
-EDIT_GRACE = 2.0
-"""Seconds until a file counts as deleted or invalid, because editors save in several steps."""
 
 _NEEDS_KUBERNETES = (
     "podLabels, podAnnotations, serviceAccountName, resourceClaims and ipcLock need Kubernetes; "
@@ -50,24 +44,19 @@ _NEEDS_KUBERNETES = (
 )
 
 
-@dataclass(slots=True)
-class FileConsentStore:
-    """The consent files in `folder`, which is created for the first request.
+@dataclass(slots=True, kw_only=True)
+class FileConsentStore(ConsentFolder):
+    """Checks offers against the consent files, and records the requests in them.
 
     Args:
-        site: The site's name in prompts.
         roster: The fingerprint of the roster that the site has accepted, if it signs its updates.
         resident: The agent's --resident, which each request shows to the owner.
         terms: Those of that roster.
         identity: The agent's --identity, from which each check takes `roster` and `terms`.
         scripts: The agent's scripts. Only the agent has them, and only it checks offers.
-        log: Prints a line for the owner.
         _declined: The last declined request of each consent, which is not asked again.
-        _copied: The digests of each consent whose scripts have been copied.
     """
 
-    folder: Path
-    site: str = "this site"
     allow_all: bool = False
     roster: str | None = None
     resident: str | None = None
@@ -75,12 +64,8 @@ class FileConsentStore:
     identity: IdentityFolder | None = None
     scripts: SiteScripts | None = None
     coordinator: Coordinator = field(default_factory=Coordinator)
-    log: Callable[[str], None] = print
-    _files: dict[str, ConsentFile] = field(default_factory=dict)
-    _broken_since: dict[str, float] = field(default_factory=dict)
     _unwritable: set[str] = field(default_factory=set)
     _declined: dict[str, Permissions] = field(default_factory=dict)
-    _copied: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
         if self.identity is not None and (accepted := self.identity.refresh(self.log)):
@@ -104,7 +89,7 @@ class FileConsentStore:
                 violations = self.scripts.find_changes(allow, give)
             unmet = [] if violations else self.list_unmet(offer, give)
             consent = file.consent.with_request(offer, now, [*violations, *unmet])
-            ledgers = privacy_ledgers.describe(RunDir(self.folder.parent))
+            ledgers = overview.describe(RunDir(self.folder.parent))
             consent = consent.with_status(ledgers=ledgers, resident=self.resident)
             consent = self._with_facts(consent, offer, file.consent)
             consent = earlier.with_record(consent, file.consent, now)
@@ -163,7 +148,7 @@ class FileConsentStore:
         if not file.is_usable or asked is None or self._declined.get(name) == asked:
             return
         last = earlier.find(consent, filter(None, self.read_all().values()))
-        until = datetime.now(UTC) + prompt.DEFAULT_VALIDITY
+        until = datetime.now(UTC) + specs.DEFAULT_VALIDITY
         spec = prompt.propose_spec(consent, last, until)
         compared = comparison.build(consent, spec, last, self.folder.parent)
 
@@ -180,7 +165,7 @@ class FileConsentStore:
                 print(f"the consent {name} has a newer answer; yours is not saved")
                 return
             agreed = agreed and agreed.model_copy(update={"check": latest.spec.check})
-            self.save(name, agreed or prompt.decline_spec(replace(consent, spec=latest.spec)))
+            self.save(name, agreed or specs.decline_spec(replace(consent, spec=latest.spec)))
         except prompt.AnsweredElsewhere:
             print(f"the question about {name} was answered elsewhere", flush=True)
             return
@@ -218,22 +203,15 @@ class FileConsentStore:
             message = f"the training has the roster {wanted}, but the site accepted {self.roster}"
             yield f"{message}; correct the training, or run `fedtrain keys accept`"
 
-    @property
-    def flags(self) -> str:
-        """The options that select this site in a command."""
-        out, here = self.folder.parent, Path.cwd()
-        shown = out.relative_to(here) if out.is_relative_to(here) else out
-        return f"--out {shlex.quote(str(shown))}"
-
     def answer_command(self, offer: Offer) -> str:
         return f"fedtrain consent {consent_name(offer)} {self.flags}"
 
     def allow(self, offer: Offer) -> None:
         """Change the consent for the offer, so that it allows the coordinator's last request."""
-        name, until = consent_name(offer), datetime.now(UTC) + prompt.DEFAULT_VALIDITY
+        name, until = consent_name(offer), datetime.now(UTC) + specs.DEFAULT_VALIDITY
         consent = self.read(name)
         # Only the owner may give up their answers for a recipe, so `give` stays whole.
-        spec = prompt.allow_spec(consent, until).replace(give=consent.spec.give)
+        spec = specs.allow_spec(consent, until).replace(give=consent.spec.give)
         if spec.allow is not None and specs.has_stale_person(consent.spec, spec.allow):
             raise UsageError(f"{name} asks for another recipe; say again who counts as one person")
         if self.scripts is not None and spec.allow is not None:
@@ -279,61 +257,3 @@ class FileConsentStore:
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)
         yaml_file.update(self._path(name), status=self.read(name).status_after_upload(size, now))
-
-    def read_all(self) -> dict[str, Consent | None]:
-        names = {path.stem for path in self.folder.glob("[!.]*.yaml")} | self._files.keys()
-        files = {name: self._load_stable(name) for name in sorted(names)}
-        return {
-            name: None if file.errors else file.consent
-            for name, file in files.items()
-            if file.version is not None
-        }
-
-    def read(self, name: str) -> Consent:
-        """Read a consent. Raises UsageError if its file is missing or invalid."""
-        found = yaml_file.load(self._path(name))
-        if found.version is None:
-            names = ", ".join(sorted(path.stem for path in self.folder.glob("*.yaml")))
-            raise UsageError(
-                f"{self.folder} has no request {name[:90]!r}; its requests: {names or NO_REQUESTS}"
-            )
-        if found.errors:
-            raise UsageError("\n".join(found.errors))
-        return found.consent
-
-    def save(self, name: str, spec: ConsentSpec) -> None:
-        """Write the owner's answer. Raises UsageError if the file is invalid."""
-        yaml_file.update(self._path(name), spec=spec)
-        context = yaml_file.load(self._path(name)).consent.status.context
-        if context is not None and context.scripts_folder:
-            self._copy_scripts(name, spec.allow, Path(context.scripts_folder))
-
-    def _copy_scripts(self, name: str, allow: Permissions | None, folder: Path) -> None:
-        """Keep copies of the allowed scripts. The consent is valid without them."""
-        digests = (allow and allow.scripts) or {}
-        if self._copied.get(name, {}) == digests:
-            return
-        self._copied[name], copies = digests, ScriptCopies(self.folder.parent)
-        files = [yaml_file.load(path) for path in self.folder.glob("[!.]*.yaml")]
-        allowed = [one for file in files if (one := file.consent.spec.allow)]
-        try:
-            if all(file.is_usable for file in files):
-                copies.remove_others([d for one in allowed for d in (one.scripts or {}).values()])
-            copies.keep(folder, digests)
-        except OSError as error:
-            self.log(escape.line(f"cannot keep a copy of the scripts of {name}: {error}"))
-
-    def _path(self, name: str) -> Path:
-        return self.folder / f"{name}.yaml"
-
-    def _load_stable(self, name: str) -> ConsentFile:
-        """The consent's file as it is now, or as it was before an editor began to replace it."""
-        cached = self._files.get(name)
-        found = yaml_file.load(self._path(name), cached)
-        if cached is not None and cached.is_usable and not found.is_usable:
-            since = self._broken_since.setdefault(name, time.monotonic())
-            if time.monotonic() - since < EDIT_GRACE:
-                return cached
-        self._broken_since.pop(name, None)
-        self._files[name] = found
-        return found

@@ -1,8 +1,8 @@
 """Keeps a site's privacy ledgers where only the agent and the owner's commands write them.
 
-`location` names the folders, and `migration` moves in what earlier versions kept in the scratch.
+`migration` moves in what earlier versions kept in the scratch.
 `copies` gives each task a copy of its ledger, and remembers that in a record of `task_records`.
-Afterwards `charges` decides what to take over, and `old_noise` whether old images may train.
+Afterwards `charges` decides what to take over.
 `resident_folders` moves that copy to where processes that stay between tasks expect it.
 `recent` spares the agent's loop from reading unchanged ledgers again and again.
 `turns` says which tasks run side by side, and `shared_updates` has the checks of shared noise.

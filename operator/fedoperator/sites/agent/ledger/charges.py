@@ -7,10 +7,10 @@ from pathlib import Path
 from fedoperator.resources.task_result import SITE_DISK_FAILED, reason_at_site
 from fedoperator.rounds import privacy_unit
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
-from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.ledger import old_noise
-from fedoperator.sites.agent.ledger.location import Location
-from fedoperator.sites.audit import ledger_changes
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.audit import ledger_changes
+from fedoperator.sites.records.ledger import old_noise
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import BUDGET_SPENT
 from fedtrain.privacy import ledger, ledger_files, ledger_shared
 from fedtrain.privacy.ledger import Attempt, Ledger, Limit

@@ -14,18 +14,18 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.ledger import (
     charges,
     migration,
     old_failures,
-    old_noise,
     shared_updates,
     task_records,
     turns,
 )
-from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.ledger import old_noise
+from fedoperator.sites.records.ledger.location import COPIES_FOLDER, Location
 from fedtrain.contract import Role, encode_task
 from fedtrain.privacy import ledger, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerError

@@ -15,11 +15,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from fedoperator.common import files
-from fedoperator.sites import results
-from fedoperator.sites.agent import nofollow
-from fedoperator.sites.agent.ledger import charges, location, task_records
-from fedoperator.sites.agent.ledger.location import Location
-from fedoperator.sites.audit import ledger_changes
+from fedoperator.sites.agent.ledger import charges, task_records
+from fedoperator.sites.records import nofollow
+from fedoperator.sites.records.audit import ledger_changes
+from fedoperator.sites.records.ledger import location
+from fedoperator.sites.records.ledger.location import Location
+from fedoperator.sites.records.results import final_models
 from fedtrain.privacy import ledger
 
 _SEEN_FILE = "old-files.json"
@@ -65,7 +66,7 @@ def describe_move(root: Path) -> Iterator[str]:
         if known.owner_limits or not known.is_new:
             yield f"{moved}. {known.summary()}"
         has_old_noise |= any(part.predictable_lines for part in known.site)
-    if has_old_noise and (folder := root / results.FOLDER).is_dir():
+    if has_old_noise and (folder := root / final_models.FOLDER).is_dir():
         yield (
             f"the model cards already in {folder} overstate the guarantee, because that noise was "
             f"predictable; `fedtrain export {shlex.quote(str(folder))}/NAME NEW_FOLDER` writes a "

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from fedoperator.sites.agent.ledger.location import FOLDER
+from fedoperator.sites.records.ledger.location import FOLDER
 
 T = TypeVar("T")
 

@@ -12,11 +12,12 @@ from collections.abc import Iterable, Mapping
 
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime import roster_terms
-from fedoperator.sites.agent import nofollow
-from fedoperator.sites.agent.ledger import charges, location
-from fedoperator.sites.agent.ledger.location import Location
+from fedoperator.sites.agent.ledger import charges
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.outgoing_files import Output
+from fedoperator.sites.records import nofollow
+from fedoperator.sites.records.ledger import location
+from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import ROSTER_FILE, UPDATE_FILE, ParticipantTask, Receipt, Role, decode_task
 from fedtrain.privacy import ledger, ledger_shared, shares
 from fedtrain.privacy.ledger import Ledger, SharedUpdate

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from fedoperator.api.base import StatusModel
 from fedoperator.common.files import write_atomic
-from fedoperator.sites.agent.ledger.location import COPIES_FOLDER, Location
+from fedoperator.sites.records.ledger.location import COPIES_FOLDER, Location
 from fedtrain.contract import Product, Role
 from fedtrain.privacy import ledger
 

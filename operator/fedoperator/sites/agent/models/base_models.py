@@ -1,14 +1,13 @@
 """Downloads base models from the gateway, and keeps them for later trainings.
 
-A model is in `base/<hex of its digest>/` of the agent's folder, where only the data owner
-removes it. It arrives in `base/.tmp-<hex>/`, which is renamed once its files have the digest.
+A model arrives in `base/.tmp-<hex>/`, which is renamed once its files have the digest. Only the
+data owner removes it.
 """
 
 import hashlib
 import json
 import shutil
-from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from fedoperator.api.consent import HubBaseModel
@@ -16,36 +15,18 @@ from fedoperator.protocol.chunks import is_base_file
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import base_model_files
-from fedoperator.sites.agent import storage
 from fedoperator.sites.agent.models import download
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.base_cache import FOLDER, SOURCE_FILE, FileStats, stat_files, subpath
 from fedtrain import contract
 
-FileStats = Mapping[str, tuple[int, int, int]]
-"""Name → size, modification time and inode of each file of a model."""
-
-_FOLDER = "base"
-_SOURCE_FILE = ".source.json"
-"""Says under which name a cached model arrived. The digest leaves out hidden files."""
 _INDEX_LIMIT = 32 * 1024 * 1024
 
 
 class BaseModelDamaged(GatewayError):
     """The agent has downloaded a base model twice, and neither copy had the offered digest."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CachedModel:
-    """A base model at the site. source: its name, commit and size, or None if that note is lost."""
-
-    path: Path
-    source: HubBaseModel | None
-
-
-def subpath(digest: str) -> str:
-    """The folder of a cached model, relative to the agent's folder."""
-    return f"{_FOLDER}/{digest.removeprefix('sha256:')}"
 
 
 def fetch(
@@ -68,7 +49,7 @@ def fetch(
         if (found := _compute_digest(staging)) != base.digest:
             return f"the files of {base.hub} have the digest {found}, not {base.digest}"
         _check_index(staging)
-        (staging / _SOURCE_FILE).write_text(json.dumps(base.to_dict()) + "\n")
+        (staging / SOURCE_FILE).write_text(json.dumps(base.to_dict()) + "\n")
         return ""
 
     sources = download.locate(staging, ("offers", offer.id, "base"), files)
@@ -94,26 +75,10 @@ def verify(base: HubBaseModel, folder: RunDir) -> FileStats | None:
     return None
 
 
-def stat_files(path: Path) -> FileStats:
-    """The stats of the files below `path`, which change when somebody writes to one."""
-    found = ((name, file.stat()) for name, file in base_model_files.find_files(path).items())
-    return {name: (one.st_size, one.st_mtime_ns, one.st_ino) for name, one in found}
-
-
-def list_cached(folder: RunDir) -> Iterator[CachedModel]:
-    """The base models that the site keeps."""
-    for path in sorted((folder.root / _FOLDER).glob("[0-9a-f]" * 64)):
-        try:
-            source = HubBaseModel.model_validate_json((path / _SOURCE_FILE).read_bytes())
-        except (OSError, ValueError):
-            source = None
-        yield CachedModel(path=path, source=source)
-
-
 def remove_abandoned(folder: RunDir, offers: Collection[Offer]) -> None:
     """Delete the unfinished downloads that have expired, unless one of the `offers` needs them."""
     wanted = {Path(subpath(one.base.digest)).name for one in offers if one.base}
-    download.remove_abandoned(folder.root / _FOLDER, wanted)
+    download.remove_abandoned(folder.root / FOLDER, wanted)
 
 
 def _compute_digest(path: Path) -> str:

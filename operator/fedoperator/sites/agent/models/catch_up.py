@@ -11,11 +11,11 @@ from http import HTTPStatus
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import InvalidOffer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import download, patches
 from fedoperator.sites.agent.models.unfinished_downloads import Download
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayRejected
+from fedoperator.sites.records import nofollow, storage
 from fedtrain.contract import ModelRef
 
 

@@ -20,12 +20,12 @@ from fedoperator.common.files import sync
 from fedoperator.common.formatting import format_bytes
 from fedoperator.protocol.chunks import Chunk, is_model_file
 from fedoperator.protocol.offers import InvalidOffer
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import programs
 from fedoperator.sites.agent.transport.chunk_sizing import MIN_CHUNK_BYTES
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.agent.transport.responses import Response
+from fedoperator.sites.records import nofollow, storage
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,

@@ -16,7 +16,6 @@ from typing import Any
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import download, programs
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import (
@@ -24,6 +23,7 @@ from fedoperator.sites.agent.transport.errors import (
     GatewayRejected,
     GatewayUnavailable,
 )
+from fedoperator.sites.records import nofollow, storage
 from fedtrain import contract
 from fedtrain.contract import MANIFEST_FILE, Patch, PatchExit, Role
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models.download import count_bytes, has_expired
+from fedoperator.sites.records import nofollow, storage
 from fedtrain import contract
 
 _NAME = re.compile(r"(.+)\.global\.([0-9]{1,9})\.([0-9]{1,9})")

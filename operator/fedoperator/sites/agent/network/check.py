@@ -17,7 +17,8 @@ from fedoperator.resources import pod_status
 from fedoperator.resources.labels import JOB_UID_LABEL
 from fedoperator.resources.metadata import Object
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
-from fedoperator.sites.agent.network import probe, probe_job, wording
+from fedoperator.sites.agent.network import probe, probe_job
+from fedoperator.sites.records.consent import network_text
 
 _MAX_AGE = timedelta(days=1)
 _RETRY_AFTER = timedelta(hours=1)  # each check may make an autoscaler add a node
@@ -71,7 +72,7 @@ class NetworkCheck:
         if self._was_open_at_start and report.verdict == "Enforced":
             report = NetworkReport(verdict="OpenAtStart")
         report = report.replace(time=datetime.now(UTC).replace(microsecond=0))
-        _log.info(wording.describe(report))
+        _log.info(network_text.describe(report))
         return report
 
 

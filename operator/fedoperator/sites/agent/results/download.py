@@ -18,13 +18,14 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.protocol.notices import TrainingResult
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import results
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.models import download, patches, programs
-from fedoperator.sites.agent.results import adapted, figures, spending
-from fedoperator.sites.agent.results.history import Entry
+from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.results import Origin
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.ledger import spending
+from fedoperator.sites.records.results import adapted, final_models
+from fedoperator.sites.records.results.final_models import Origin
+from fedoperator.sites.records.results.history import Entry
 from fedtrain import contract
 from fedtrain.cards import model_card, recipe_file
 
@@ -62,7 +63,7 @@ class ResultDownload:
 
     @property
     def _staging(self) -> Path:
-        return self.folder.root / results.FOLDER / f"{contract.TEMPORARY_PREFIX}{self.uid}"
+        return self.folder.root / final_models.FOLDER / f"{contract.TEMPORARY_PREFIX}{self.uid}"
 
     @property
     def _received(self) -> Path:
@@ -89,7 +90,7 @@ class ResultDownload:
                 # A file may have changed on the disk, so the next attempt verifies them all again.
                 self._received.rename(storage.unfinished_folder(self._received))
                 raise
-            self._received.rename(out / results.RECEIVED)
+            self._received.rename(out / final_models.RECEIVED)
             _move_durably(out, target)
         shutil.rmtree(self._staging, ignore_errors=True)
         return target, fault
@@ -153,7 +154,7 @@ class ResultDownload:
             if not os.path.lexists(path):
                 break
             with contextlib.suppress(UsageError):  # the owner has put something else there
-                found = results.read_result(path)
+                found = final_models.read_result(path)
                 if (found.uid, found.digest) == (self.uid, self.notice.digest):
                     break
         return path
@@ -162,7 +163,7 @@ class ResultDownload:
         """Keep what earlier attempts have downloaded of this model, and delete all the rest."""
         self._staging.mkdir(parents=True, exist_ok=True)
         for moved in self._staging.glob(
-            f"{_EXPORT_PREFIX}{self._received.name}-*/{results.RECEIVED}"
+            f"{_EXPORT_PREFIX}{self._received.name}-*/{final_models.RECEIVED}"
         ):
             moved.rename(self._received)
         for path in self._staging.iterdir():
@@ -196,7 +197,7 @@ class ResultDownload:
                     f"{model_card.quote(str(base))}. To use it on another machine, run "
                     "`fedtrain export` on this folder.\n"
                 )
-        (out / results.RESULT_FILE).write_text(dump_yaml(result.to_dict()), encoding="utf-8")
+        (out / final_models.RESULT_FILE).write_text(dump_yaml(result.to_dict()), encoding="utf-8")
         return out
 
     def _convert(self, client: GatewayClient, model: Path, out: Path) -> None:
@@ -221,7 +222,7 @@ class ResultDownload:
         path = self.folder.root / self.entry.base
         return path if path.is_dir() else None
 
-    def _describe(self) -> results.StoredResult:
+    def _describe(self) -> final_models.StoredResult:
         entry, notice = self.entry, self.notice
         origin = Origin(
             name=entry.name,
@@ -232,7 +233,7 @@ class ResultDownload:
             commit=notice.card.base_commit,
             system_prompt=notice.card.system_prompt,
         )
-        return results.StoredResult(
+        return final_models.StoredResult(
             uid=self.uid,
             round=notice.round,
             digest=notice.digest,

@@ -17,12 +17,11 @@ from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
-from fedoperator.sites.agent.models import base_models
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
-from fedoperator.sites.agent.results.history import Entry, FineTuning, Measurements
-from fedoperator.sites.agent.results.lines import describe_shortfall
-from fedoperator.sites.results import Figures
+from fedoperator.sites.records import base_cache, nofollow, storage
+from fedoperator.sites.records.results.final_models import Figures
+from fedoperator.sites.records.results.history import Entry, FineTuning, Measurements
+from fedoperator.sites.records.results.lines import describe_shortfall
 from fedoperator.verdicts import gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import count_records
@@ -53,7 +52,7 @@ def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) ->
             arguments = command.with_answers(given).arguments
             entry = entry.replace(recipe=RecipeSettings.select(arguments, task.parameters))
     if offer.base is not None:
-        entry = entry.replace(base=base_models.subpath(offer.base.digest))
+        entry = entry.replace(base=base_cache.subpath(offer.base.digest))
     if given.base_folder is not None:
         entry = entry.replace(base=str(Path(given.base_folder).absolute()))
     # A coordinator that was restored from a backup may end a second time, with another model.

@@ -15,30 +15,21 @@ from pathlib import Path
 from fedoperator.api.consent import SiteSettings
 from fedoperator.common import backoff, escape
 from fedoperator.common.formatting import format_bytes
-from fedoperator.protocol.notices import (
-    IDLE_PHASES,
-    ResultReport,
-    TrainingNotice,
-    TrainingResult,
-)
+from fedoperator.protocol.notices import IDLE_PHASES, ResultReport, TrainingNotice, TrainingResult
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites import results
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.models import download
 from fedoperator.sites.agent.pending_requests import PendingRequests
-from fedoperator.sites.agent.results import figures, lines
+from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.results.download import ResultDownload
-from fedoperator.sites.agent.results.history import Entry, History
 from fedoperator.sites.agent.status_lines import format_transfer
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.agent.transport.errors import (
-    GatewayError,
-    GatewayRejected,
-    RequestCancelled,
-)
-from fedoperator.sites.audit import log as audit_log
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.agent.transport.errors import GatewayError, GatewayRejected, RequestCancelled
+from fedoperator.sites.records.audit import log as audit_log
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.results import final_models, lines
+from fedoperator.sites.records.results.history import Entry, History
 from fedtrain.contract import RecordCounts
 
 RETRY_DELAY, MAX_RETRY_DELAY = 10.0, 3600.0
@@ -135,7 +126,7 @@ class ResultKeeper:
         self._flush()
         if time.monotonic() - self._swept_at >= _SWEEP_INTERVAL:
             self._history.prune(notices)
-            download.remove_abandoned(self.folder.root / results.FOLDER, self._deliveries)
+            download.remove_abandoned(self.folder.root / final_models.FOLDER, self._deliveries)
             self._swept_at = time.monotonic()
 
     def explain_absence(self, fault: str) -> str:

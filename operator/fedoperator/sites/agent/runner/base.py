@@ -9,7 +9,7 @@ from fedoperator.resources.volume_conflicts import MULTI_ATTACH
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.runner.workloads import Residence
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent.coverage import Consent
 
 
 class Runner(Protocol):

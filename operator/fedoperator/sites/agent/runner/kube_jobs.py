@@ -25,7 +25,7 @@ from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.runner.base import Host, Runner, is_misplaced
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence, build_pod_workload
-from fedoperator.sites.consent_check import Consent, is_expired, parse_consent
+from fedoperator.sites.records.consent.coverage import Consent, is_expired, parse_consent
 from fedtrain.contract import HUB_ENV, SITE_HUB_ENV
 
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from fedoperator.sites.agent import nofollow
+from fedoperator.sites.records import nofollow
 from fedtrain.contract import HUB_BEAT, ParticipantTask, encode_task, task_id
 from fedtrain.hub.client import HEARTBEAT, Authenticator
 from fedtrain.hub.message_reader import (

@@ -12,7 +12,7 @@ from fedoperator.runtime.local_commands import HubAddress, Machine
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.base import Host
-from fedoperator.sites.consent_check import Consent
+from fedoperator.sites.records.consent.coverage import Consent
 
 
 class ProcessRunner(Host):

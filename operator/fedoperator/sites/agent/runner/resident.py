@@ -22,14 +22,14 @@ from fedoperator.rounds.observed import AttemptKey, Failure, WorkloadState, Work
 from fedoperator.rounds.resident_pods import SHUTDOWN_GRACE
 from fedoperator.rounds.workloads import JOB_TIME_LIMIT
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import nofollow, storage
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.ledger import resident_folders
 from fedoperator.sites.agent.runner import resident_notes
 from fedoperator.sites.agent.runner.base import Host, Runner
 from fedoperator.sites.agent.runner.local_hub import Channel, LocalHub
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence
-from fedoperator.sites.consent_check import Consent, consent_name
+from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.consent.coverage import Consent, consent_name
 from fedtrain.contract import Role, is_local_only, resident_name
 
 _READ_AT_START = (

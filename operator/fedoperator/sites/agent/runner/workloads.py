@@ -13,14 +13,12 @@ from fedoperator.resources import pod_settings
 from fedoperator.rounds.workloads import W, Workload, restrict_workload
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
-from fedoperator.sites import recipe_command
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.ledger import copies
-from fedoperator.sites.agent.models import base_models
+from fedoperator.sites.records import base_cache
+from fedoperator.sites.records.consent import recipe_command
+from fedoperator.sites.records.storage import CLAIM
 from fedtrain.contract import CONFIRM_UNIT_ENV
-
-CLAIM = "fedtrain-site"
-"""Name of the PersistentVolumeClaim with the agent's folder; the Helm chart makes the claim."""
 
 SERVICE = "fedtrain-site-pods"
 """The Service, created by the chart, that gives a site's pods their DNS names."""
@@ -70,7 +68,7 @@ class PodWorkload(Workload):
     @property
     def base_path(self) -> str:
         assert self.fetched is not None
-        return base_models.subpath(self.fetched.digest)
+        return base_cache.subpath(self.fetched.digest)
 
     @property
     def service(self) -> str:
@@ -123,7 +121,7 @@ def machine_for(offer: Offer, given: SiteSettings, machine: Machine) -> Machine:
     scripts = machine.scripts if given.folder is None else Path(given.folder)
     base = claims.get(_BASE_CLAIM)
     if base is None and offer.base is not None:
-        base = machine.folder.root / base_models.subpath(offer.base.digest)
+        base = machine.folder.root / base_cache.subpath(offer.base.digest)
     return replace(machine, scripts=scripts, claims=claims, base=base)
 
 

@@ -37,6 +37,7 @@ from fedoperator.sites.agent.transport.responses import (
 )
 from fedoperator.sites.agent.transport.retry_pacing import MAX_POLL_DELAY, Pacer
 from fedoperator.sites.agent.transport.trust import Trust
+from fedoperator.sites.gateway_url import parse_address
 from fedtrain import contract
 
 T = TypeVar("T")
@@ -56,7 +57,7 @@ class GatewayClient:
 
     def __init__(self, url: str, site: str, key: str, ca: Path | Trust | None = None) -> None:
         self.site = site
-        self._address = connection.parse_address(url)
+        self._address = parse_address(url)
         self._name = str(self._address.netloc)
         self._pool = connection.GatewayPool(self._address, ca)
         self._headers = {

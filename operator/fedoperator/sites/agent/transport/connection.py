@@ -1,15 +1,13 @@
-"""Sets up connections to the gateway: address validation, proxy and TLS."""
+"""Sets up connections to the gateway: proxy and TLS."""
 
-import re
 import threading
 from pathlib import Path
 from typing import Any
 
 import urllib3
-from urllib3.util import Url, parse_url
+from urllib3.util import Url
 
 from fedoperator.common.errors import UsageError
-from fedoperator.common.no_proxy import is_loopback
 from fedoperator.sites.agent.transport.errors import GatewayUntrusted
 from fedoperator.sites.agent.transport.proxy_settings import Proxy, find_proxy
 from fedoperator.sites.agent.transport.trust import Trust
@@ -19,22 +17,6 @@ TIMEOUT = 60.0
 
 POOL_SIZE = 16
 """Maximum number of idle connections to the gateway that the agent keeps open."""
-
-
-def parse_address(url: str) -> Url:
-    """Parse the gateway's URL. Raises UsageError if it is invalid, or http to another machine."""
-    try:
-        address = parse_url(url)
-    except urllib3.exceptions.LocationParseError:
-        address = Url()
-    if address.scheme not in ("http", "https") or not address.host or address.auth or address.query:
-        shown = re.sub(r"^(https?://)?.*@", r"\1***@", url, flags=re.DOTALL)
-        raise UsageError(
-            f"{shown!r} is not a valid gateway URL; use one like https://fed.example.org"
-        )
-    if address.scheme == "http" and not is_loopback(address.host):
-        raise UsageError(f"{url} would send the key without encryption; use https")
-    return address
 
 
 class GatewayPool:

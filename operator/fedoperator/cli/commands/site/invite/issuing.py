@@ -15,7 +15,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
-from fedoperator.sites.agent.transport.connection import parse_address
+from fedoperator.sites.gateway_url import parse_address
 
 
 def invite(options: argparse.Namespace) -> int:

@@ -1,0 +1,274 @@
+"""The data owner's page and buttons. Methods block, and raise UsageError or OSError."""
+
+import io
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+
+from fedoperator.api.consent import DEFAULT_LEDGER, TRIAL_TIME_LIMIT, ConsentSpec
+from fedoperator.client.kube import ApiError
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.owner import answer, choices, proposed_roster, trial_request
+from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.form import column_menus, data_files, request_form
+from fedoperator.owner.ledger import commands
+from fedoperator.owner.page import document
+from fedoperator.owner.state.reader import ClusterReader, FolderReader
+from fedoperator.owner.state.requests import Draft
+from fedoperator.report.forms import Live
+from fedoperator.sites.records.audit import formats
+from fedoperator.sites.records.consent import roster_check, specs
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.ledger import overview
+from fedtrain.contract.spending import PrivateTraining
+
+Typed = Mapping[str, str]
+"""The values of a form."""
+
+_NAME = re.compile(r"[a-z0-9][-a-z0-9.]{0,200}")
+_FIELDS = {
+    "--data": "Data",
+    "--base": "Base model",
+    "--scratch": "Scratch",
+    "--identity": "Identity",
+    "--ledger": "Privacy ledger",
+    "--column": "Your column",
+    "--map-label": "Your word",
+    "--encoding": "Encoding",
+    "--live-loss": "Watching the loss",
+}
+"""What a form calls the flags with which a message may begin."""
+
+
+@dataclass(slots=True)
+class Site:
+    """A site's folder or namespace. Only one thread may call the methods that change it.
+
+    Args:
+        _trials: The trials that this server has requested and must withdraw, by consent.
+        _problems: Why one of them has ended without a report.
+        _drafts: What each consent's form held when it was last sent.
+    """
+
+    consents: answer.Store
+    reader: FolderReader | ClusterReader
+    _trials: dict[str, trial_request.TrialRequest] = field(default_factory=dict)
+    _problems: dict[str, str] = field(default_factory=dict)
+    _drafts: dict[str, Draft] = field(default_factory=dict)
+
+    def render(self, live: Live) -> str:
+        live = replace(live, problems=dict(self._problems))
+        return document.render(
+            self.reader.read(is_live=True, drafts=list(self._drafts.values())), live
+        )
+
+    def export_log(self) -> tuple[bytes, bool]:
+        """The audit log as CSV, and whether it is intact."""
+        verdict, file = self.reader.read_log(), io.StringIO()
+        formats.write_sheet(verdict.entries, file)
+        # Excel needs the byte order mark to take the file for UTF-8.
+        return file.getvalue().encode("utf-8-sig", "replace"), not verdict.problems
+
+    def allow(self, typed: Typed) -> str:
+        consent = self._read(typed)
+        try:
+            until = choices.parse_expiry(typed.get(request_form.EXPIRY, ""))
+        except UsageError as error:
+            raise UsageError(f"Allow until: {error}; choose a day in the future") from error
+        spec = self._read_form(consent, typed, until)
+        request_form.check_person(consent, spec)
+        # The limit comes first, so that no task starts without it.
+        limit = self._set_asked_limit(spec, typed)
+        return "\n".join(filter(None, [self._save_consent(consent, spec), limit]))
+
+    def change_settings(self, typed: Typed) -> str:
+        """Save the form, but leave what the consent allows, and until when, as it is."""
+        consent = self._read(typed)
+        allow = consent.spec.allow
+        if allow is None or allow.training != typed.get("training"):
+            raise request_form.ChangedRequestError(consent.name)
+        spec = self._read_form(consent, typed, datetime.now(UTC)).replace(allow=allow)
+        request_form.check_person(consent, spec)
+        if spec != consent.spec:
+            answer.save(self.consents, consent, spec, is_refusal=False)
+        return f"the next tasks of {consent.name} use these settings"
+
+    def keep_draft(self, typed: Typed) -> str:
+        self._read_draft(self._read(typed), typed, datetime.now(UTC))
+        return ""
+
+    def accept_roster(self, typed: Typed) -> str:
+        consent, store = self._read(typed), self.consents
+        if not typed.get("confirmed"):
+            message = "accept the roster only after every other member has read out the same digits"
+            raise request_form.FieldError("confirmed", message)
+        server = store.server if isinstance(store, ClusterConsentStore) else None
+        try:
+            return proposed_roster.accept(consent, server, typed.get("fingerprint", ""))
+        except UsageError as error:
+            raise request_form.FieldError("fingerprint", str(error)) from error
+
+    def set_limit(self, typed: Typed) -> str:
+        said = commands.set_limit(self.consents, typed)
+        self.reader.expire()
+        return said
+
+    def exempt(self, typed: Typed) -> str:
+        consent = self._read(typed)
+        if (allow := consent.spec.allow) is None or allow.training != typed.get("training"):
+            raise request_form.ChangedRequestError(consent.name)
+        self._change_ledger(consent, "allow", allow.training)
+        return f"{consent.name} is exempt from your privacy limit"
+
+    def charge(self, typed: Typed) -> str:
+        consent, lost, who = self._read_missing(typed)
+        limit = self._set_asked_limit(consent.spec, typed)
+        budget = [f"--name={lost.name}", f"--epsilon={lost.epsilon}", f"--delta={lost.delta}"]
+        budget += ["--shared-noise"] if lost.shares_noise else []
+        self._change_ledger(consent, "charge", *who, *budget)
+        return "\n".join(filter(None, [f"your ledger now counts {lost.name}", limit]))
+
+    def declare_other_people(self, typed: Typed) -> str:
+        consent, lost, who = self._read_missing(typed)
+        self._change_ledger(consent, "other-people", *who)
+        return f"you have declared that {lost.name} was about other people"
+
+    def _read_missing(self, typed: Typed) -> tuple[Consent, PrivateTraining, list[str]]:
+        """The consent, the training that its ledger lacks, and the arguments that name that."""
+        consent = self._read(typed)
+        lost, participant = overview.read_missing(consent.status.refusals) or (None, "")
+        if lost is None or lost.uid != typed.get("missing"):
+            raise request_form.ChangedRequestError(consent.name)
+        return consent, lost, [lost.uid, f"--participant={participant}"]
+
+    def _change_ledger(self, consent: Consent, *words: str) -> None:
+        commands.run(self.consents, consent.spec.give.ledger or DEFAULT_LEDGER, *words)
+        self.reader.expire()
+
+    def _set_asked_limit(self, spec: ConsentSpec, typed: Typed) -> str:
+        if (asked := typed.get("limit-ledger")) is None:
+            return ""
+        if asked != (spec.give.ledger or DEFAULT_LEDGER):
+            raise UsageError("you have chosen another ledger; check its limit, and answer again")
+        try:
+            commands.check_shown_limit(self.reader.read_log().entries, typed)
+        except request_form.FieldError:
+            self.reader.expire()
+            raise
+        return self.set_limit(typed)
+
+    def _save_consent(self, consent: Consent, spec: ConsentSpec) -> str:
+        if spec == consent.spec:
+            return f"{consent.name} is already allowed with these settings"
+        # The page could not warn of the roster in a Secret that the owner has only just named.
+        store = self.consents
+        known = (
+            store.add_roster(consent, spec) if isinstance(store, ClusterConsentStore) else consent
+        )
+        said = answer.save(store, consent, spec, is_refusal=False)
+        return "\n".join(filter(None, [said, roster_check.describe_mismatch(known)]))
+
+    def refuse(self, typed: Typed) -> str:
+        consent = self._read(typed)
+        spec = specs.refuse_spec(consent)
+        if spec.refuse != typed.get("training"):
+            raise request_form.ChangedRequestError(consent.name)
+        return self._save_refusal(consent)
+
+    def withdraw(self, typed: Typed) -> str:
+        """Unlike the other answers, this works whatever the coordinator has asked for since."""
+        consent = self._read(typed)
+        self._save_refusal(consent)
+        return f"your consent to {consent.name} is withdrawn"
+
+    def start_trial(self, typed: Typed) -> str:
+        consent = self._read(typed)
+        spec = self._read_form(consent, typed, trial_request.find_expiry(TRIAL_TIME_LIMIT))
+        trial = trial_request.prepare(
+            self.consents,
+            consent,
+            spec,
+            TRIAL_TIME_LIMIT,
+            share=bool(typed.get(request_form.SHARE)),
+        )
+        self._forget_trial(consent.name)
+        self._trials[consent.name] = trial  # even a start that fails may have saved the request
+        trial.start()
+        return f"the trial of {consent.name} is starting"
+
+    def stop_trial(self, typed: Typed) -> str:
+        name = self._read(typed).name
+        trial_request.stop(self.consents, name)
+        self._forget_trial(name)
+        return f"the trial of {name} is stopped"
+
+    def follow_trials(self) -> None:
+        """Withdraw the requests of trials that have ended. What fails is tried at the next call."""
+        for name, trial in list(self._trials.items()):
+            try:
+                report = trial.read_report()
+                if report is None or report.state == "Running":
+                    continue
+            except UsageError as error:
+                if isinstance(error, ApiError) and error.retryable:
+                    continue  # the page says that the API server is away
+                self._problems.setdefault(name, escape.lines(str(error)))
+            try:
+                trial.withdraw()
+                del self._trials[name]
+            except (UsageError, OSError) as error:
+                self._problems[name] = escape.lines(f"the trial cannot be ended: {error}")
+
+    def withdraw_trials(self) -> Iterator[str]:
+        """Stop the trials, as Ctrl-C does in a terminal, and yield a message for each failure."""
+        for name, trial in self._trials.items():
+            try:
+                trial.withdraw()
+            except (UsageError, OSError) as error:
+                yield f"the trial of {name} cannot be stopped: {error}"
+
+    def _read(self, typed: Typed) -> Consent:
+        name = typed.get("name", "")
+        if not _NAME.fullmatch(name):
+            raise UsageError(f"{name[:90]!r} is not the name of a request")
+        return self.consents.read(name)
+
+    def _read_draft(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
+        others = [one for one in self.consents.read_all().values() if one is not None]
+        on_cluster = isinstance(self.consents, ClusterConsentStore)
+        with _naming_fields():
+            spec = request_form.read(consent, others, typed, until, on_cluster=on_cluster)
+        self._drafts[consent.name] = Draft(consent, spec.give)
+        return spec
+
+    def _read_form(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
+        spec = self._read_draft(consent, typed, until)
+        on_cluster = isinstance(self.consents, ClusterConsentStore)
+        request_form.check_data(consent, spec, on_cluster=on_cluster)
+        found = None if on_cluster else data_files.inspect(consent, spec)
+        if mistake := column_menus.find_mistake(found) or column_menus.find_repeats(found, spec):
+            raise mistake
+        return spec
+
+    def _save_refusal(self, consent: Consent) -> str:
+        said = answer.save(self.consents, consent, specs.refuse_spec(consent), is_refusal=True)
+        self._forget_trial(consent.name)  # a refusal ends it
+        return said
+
+    def _forget_trial(self, name: str) -> None:
+        self._trials.pop(name, None)
+        self._problems.pop(name, None)
+
+
+@contextmanager
+def _naming_fields() -> Iterator[None]:
+    try:
+        yield
+    except UsageError as error:
+        flag, _, rest = str(error).partition(" ")
+        if (label := _FIELDS.get(flag.removesuffix(":"))) is None:
+            raise
+        raise request_form.FieldError(flag.strip("-:"), f"{label}: {rest}") from error

@@ -1,0 +1,137 @@
+"""Reads and answers the FederatedConsents in a site's cluster, on behalf of the data owner."""
+
+import base64
+from dataclasses import replace
+from http import HTTPStatus
+
+from fedoperator.api.consent import PLURAL, ConsentSpec
+from fedoperator.api.secagg_rules import PartyIdentity
+from fedoperator.client.kube import ApiError, Document, KubeClient
+from fedoperator.common.errors import UsageError
+from fedoperator.owner import allowlist_sync
+from fedoperator.runtime import roster_terms
+from fedoperator.sites.records.consent import coverage, roster_check
+from fedoperator.sites.records.consent.coverage import Consent
+from fedtrain.contract import ROSTER_FILE
+
+IDENTITY_SECRET = "fedtrain-identity"  # noqa: S105 (the name of a Secret)
+"""Where `fedtrain site join` puts the signing key. While it exists, every consent should name it,
+even for a training without a roster, which the agent then refuses."""
+
+_TRIES = 10
+
+
+class ClusterConsentStore:
+    """Reads and saves the FederatedConsents in the namespace of the client `server`."""
+
+    site = "this cluster"
+
+    def __init__(self, server: KubeClient) -> None:
+        self.server = server
+        self._document: Document = {}
+        self.flags = f"-n {server.namespace}"
+
+    def read(self, name: str) -> Consent:
+        """Raises UsageError if the FederatedConsent is missing or invalid."""
+        path, namespace = self.server.resource_path(PLURAL), self.server.namespace
+        found = self.server.read(f"{path}/{name}")
+        if found is None:
+            known = ", ".join(one["metadata"]["name"] for one in self.server.list(path))
+            raise UsageError(
+                f"namespace {namespace} has no request {name!r}; "
+                f"its requests: {known or coverage.NO_REQUESTS}"
+            )
+        self._document = found
+        read, problems = coverage.parse_consent(name, found)
+        if problems:
+            raise UsageError("\n".join(map(str, problems)))
+        return read
+
+    def read_all(self) -> dict[str, Consent | None]:
+        """All consents by name, with None for an invalid one. Empty for a user who may only read
+        single ones, so that they can still answer."""
+        try:
+            documents = list(self.server.list(self.server.resource_path(PLURAL)))
+        except ApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            return {}
+        parsed = (coverage.parse_consent(one["metadata"]["name"], one) for one in documents)
+        return {consent.name: None if problems else consent for consent, problems in parsed}
+
+    def add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
+        """The consent as a request shows it, with the facts from the roster in the identity's
+        Secret. The agent may not read Secrets, and if the owner may not either, the request says
+        what is known without them."""
+        if (identity := spec.give.identity) is None:
+            has_roster = spec.allow is not None and spec.allow.roster is not None
+            return roster_check.with_roster(consent, b"") if has_roster else consent
+        if (secret := self._read_secret(identity.secret_name)) is None:
+            return consent
+        text = base64.b64decode(secret.get("data", {}).get(ROSTER_FILE, ""))
+        return roster_check.with_roster(consent, text)
+
+    def add_identity(self, spec: ConsentSpec) -> ConsentSpec:
+        """`spec` with the identity from `fedtrain site join`, unless it names another."""
+        if spec.give.identity is not None or not self._read_secret(IDENTITY_SECRET):
+            return spec
+        identity = PartyIdentity(secret_name=IDENTITY_SECRET)
+        return spec.replace(give=spec.give.replace(identity=identity))
+
+    def check_roster(self, spec: ConsentSpec) -> None:
+        """Raise UsageError if `spec` would start pods at an invited site that has not accepted
+        their roster. The agent cannot hold them back, because it may not read the Secret."""
+        wanted, identity = spec.allow and spec.allow.roster, spec.give.identity
+        if wanted and identity and identity.secret_name == IDENTITY_SECRET:
+            secret = self._read_secret(IDENTITY_SECRET)
+            text = base64.b64decode((secret or {}).get("data", {}).get(ROSTER_FILE, ""))
+            if secret is not None and roster_terms.read_fingerprint(text) != wanted:
+                raise UsageError(f"accept the roster first; {roster_check.NOT_ACCEPTED[1]}")
+
+    def _read_secret(self, name: str) -> Document | None:
+        """A Secret, which is empty if it is missing, or None if the owner may not read it."""
+        try:
+            return self.server.read(self.server.core_path("secrets", name)) or {}
+        except ApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            return None
+
+    def save(self, name: str, spec: ConsentSpec) -> None:
+        """Answer the consent last returned by `read`, then update the allowlist. Raises UsageError
+        if that fails, for example because the consent has changed since."""
+        answered = replace(Consent(name=name), spec=spec).to_object()
+        self._replace_spec(answered["spec"], is_refusal=spec.refuse is not None)
+        try:
+            allowlist_sync.update(self.server)
+        except ApiError as error:
+            remedy = f"run `fedtrain allowlist -n {self.server.namespace}`"
+            raise UsageError(
+                f"the answer is saved, but the allowlist is not updated ({error}); {remedy}"
+            ) from error
+
+    def _replace_spec(self, spec: Document, *, is_refusal: bool) -> None:
+        """The agent counts every task in the status, so a conflict alone voids no answer."""
+        document = self._document
+        path = self.server.resource_path(PLURAL, document["metadata"]["name"])
+        seen = _select_terms(document, is_refusal=is_refusal)
+        for tries_left in reversed(range(_TRIES)):
+            try:
+                self.server.replace({**document, "spec": spec}, PLURAL)
+            except ApiError as error:
+                may_retry = error.status == HTTPStatus.CONFLICT and tries_left
+                latest = self.server.read(path) if may_retry else None
+                if latest is None or _select_terms(latest, is_refusal=is_refusal) != seen:
+                    raise
+                document = latest
+            else:
+                return
+
+
+def _select_terms(document: Document, *, is_refusal: bool) -> list[object]:
+    """What an answer rests on. A refusal depends only on the training that it names."""
+    status = document.get("status") or {}
+    asked = status.get("asked") or {}
+    terms = [document["metadata"]["uid"], document.get("spec"), asked.get("training")]
+    network = (status.get("context") or {}).get("network")
+    return terms if is_refusal else [*terms, asked, status.get("resident"), network]

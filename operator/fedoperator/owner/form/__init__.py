@@ -1,0 +1,1 @@
+"""The form with which the web page answers a request."""

@@ -1,0 +1,86 @@
+"""Turns what a data folder holds into the menus and the mistakes of a request's form."""
+
+import fnmatch
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.common import escape
+from fedoperator.common.formatting import join_names
+from fedoperator.owner.form import data_files
+from fedoperator.owner.form.data_files import DataFiles
+from fedoperator.owner.form.request_form import COLUMN, FieldError
+from fedoperator.report.forms import Field
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand
+
+
+def find_mistake(found: DataFiles | None) -> FieldError | None:
+    """Why the recipe would certainly fail on these files."""
+    if found is not None and found.unmatched:
+        names = data_files.describe_patterns(found.unmatched)
+        remedy = (
+            "rename your files (capitals matter), or split your table, or choose another folder"
+        )
+        return FieldError("data", f"this folder lacks {names}; {remedy}")
+    if found is not None and found.has_no_records:
+        remedy = "check the columns, or give your words for the labels under More settings"
+        return FieldError("data", f"no record is usable, with a text and a known label; {remedy}")
+    if found is None or not found.mistake:
+        return None
+    field = {"": "data", "patient": "person"}.get(found.role, COLUMN + found.role)
+    # The coordinator chooses the roles, and the field's name goes into a header.
+    field = field if field.isascii() and field.isprintable() else "data"
+    return FieldError(field, f"a column is missing in {found.mistake}; choose your own columns")
+
+
+def find_repeats(found: DataFiles | None, spec: ConsentSpec) -> FieldError | None:
+    """Why somebody may have two records although the owner says not, which would void epsilon."""
+    command, person = RecipeCommand.parse(spec.allow), spec.give.person
+    if found is None or command is None or person is None or not person.one_record_each:
+        return None
+    for pattern in (one for one in command.list_values("--files") if one.endswith(".*")):
+        names = fnmatch.filter(found.files, pattern)
+        if len(names) > 1 and any(name.rpartition(".")[0] == pattern[:-2] for name in names):
+            why = "are all read, so if one is a copy, its people would count twice"
+            remedy = "keep one file, or choose the column that identifies a person"
+            return FieldError("data", f"{join_names(names, 4)} {why}; {remedy}")
+    guess = (command.person.column or "").casefold() if command.person else ""
+    if column := next((name for name in found.columns if name.casefold() == guess), None):
+        remedy = "choose it instead, which changes nothing if nobody has two records"
+        return FieldError("person", f"your files have the column {column} for people; {remedy}")
+    return None
+
+
+def add_menus(
+    fields: Sequence[Field], command: RecipeCommand, found: DataFiles | None
+) -> Iterator[Field]:
+    """The fields with what the folder holds. `found` is None until the owner has chosen one."""
+    for field in fields:
+        if field.name == "data" and found is not None:
+            yield replace(field, hint=escape.line(_describe(found)))
+        elif field.kind == "text" and (field.name == "person" or field.name.startswith(COLUMN)):
+            yield _add_menu(field, command, found)
+        else:
+            yield field
+
+
+def _describe(found: DataFiles) -> str:
+    if (mistake := find_mistake(found)) is not None:
+        return f"Not ready: {mistake}."
+    if found.problem:
+        return f"The files are not checked, so run a trial: {found.problem}."
+    return f"Found {join_names(found.files, 4)}."
+
+
+def _add_menu(field: Field, command: RecipeCommand, found: DataFiles | None) -> Field:
+    blank = "Choose a column"
+    if field.name != "person":
+        role, named = field.name.removeprefix(COLUMN), dict(command.list_columns())
+        blank = escape.line(f"As requested: {named.get(role, role)}")
+        is_needed = role in named or len(command.info.columns) == 1 or (found and found.mistake)
+        field = replace(field, is_folded=field.is_folded and not is_needed)
+    if found is None or (found.unmatched and not found.files):
+        return replace(field, kind="menu", blank="Choose the data folder first")
+    # Other formats can have names that no header lists, such as nested ones in JSON.
+    kind = "menu" if found.is_table and found.columns else field.kind
+    return replace(field, kind=kind, choices=found.columns, blank=blank)

@@ -1,0 +1,119 @@
+"""Looks at a recipe's files on this machine, so that the form can offer and check their columns."""
+
+import fnmatch
+import functools
+import itertools
+import json
+import os
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedoperator.api.consent import ConsentSpec, RequestContext
+from fedoperator.common.file_stamps import read_stamp
+from fedoperator.common.formatting import join_names, truncate
+from fedoperator.sites.records.consent import layout
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand
+from fedtrain.contract import DATA_ENV, RECIPE_OPTIONS, RECIPES
+
+_PROGRAM = "fedtrain.recipes.splitting.headers"
+_SECONDS = 15
+_MAX_FOLDERS, _MAX_ENTRIES, _MAX_SUGGESTIONS = 200, 500, 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DataFiles:
+    """The result of `fedtrain.recipes.splitting.headers.inspect`, which may quote a record."""
+
+    files: Sequence[str] = ()
+    unmatched: Sequence[str] = ()
+    columns: Sequence[str] = ()
+    is_table: bool = False
+    mistake: str = ""
+    role: str = ""
+    has_no_records: bool = False
+    problem: str = ""
+
+
+def list_patterns(command: RecipeCommand) -> list[str]:
+    return [*command.list_values("--files"), *command.list_values("--test-files")]
+
+
+def describe_patterns(patterns: Sequence[str]) -> str:
+    """`train.* and test.*, such as train.csv`."""
+    shown = [layout.quote(truncate(pattern, 60)) for pattern in patterns]
+    example = f", such as {shown[0][:-1]}csv" if shown[0].endswith(".*") else ""
+    return join_names(shown, 4) + example
+
+
+def inspect(consent: Consent, spec: ConsentSpec, *, is_cached: bool = False) -> DataFiles | None:
+    """What a recipe would find in the owner's folder, or None without a recipe or a folder.
+
+    With `is_cached`, the files are read again only after a change at the top of the folder.
+    """
+    context, command = consent.status.context or RequestContext(), RecipeCommand.parse(spec.allow)
+    if command is None or spec.allow is None:
+        return None
+    if not (given := spec.give.env.get(DATA_ENV)):
+        if DATA_ENV in spec.allow.env:
+            return DataFiles(problem="the coordinator has chosen the folder")
+        if not (given := context.data_folder):
+            return None
+    folder, command = Path(context.scripts_folder or "", given), command.with_answers(spec.give)
+    if not os.access(folder, os.R_OK | os.X_OK):  # the agent may be another user
+        return DataFiles(problem="this page cannot open the folder")
+    encodings = command.list_values(RECIPE_OPTIONS["encoding"].name)
+    request = {
+        "recipe": next(name for name, info in RECIPES.items() if info is command.info),
+        "folder": str(folder),
+        "patterns": list_patterns(command),
+        "columns": [value.partition("=")[::2] for value in command.list_values("--column")],
+        "labels": command.read_labels(),
+        "encoding": encodings[-1] if encodings else None,
+        "maps_labels": bool(command.read_label_map()),
+    }
+    stamps = tuple((path, read_stamp(path)) for path in _list_entries(folder))
+    return (_read if is_cached else _read.__wrapped__)(json.dumps(request), stamps)
+
+
+def suggest_folders(command: RecipeCommand, starts: Iterable[Path], own: Path) -> list[str]:
+    """The nearest folders below `starts` with the recipe's files, outside the agent's `own`."""
+    patterns = [pattern.partition("/")[0] for pattern in list_patterns(command)]
+    queue, seen, found = deque(starts), {own}, list[str]()
+    while queue and len(seen) < _MAX_FOLDERS and len(found) < _MAX_SUGGESTIONS:
+        if (folder := queue.popleft()) in seen:
+            continue
+        seen.add(folder)
+        entries = _list_entries(folder)
+        names = [path.name for path in entries if path.suffix != ".py"]
+        if patterns and all(fnmatch.filter(names, pattern) for pattern in patterns):
+            found.append(str(folder))
+        queue.extend(filter(os.path.isdir, entries))
+    return found
+
+
+def _list_entries(folder: Path) -> list[Path]:
+    try:
+        with os.scandir(folder) as entries:
+            first = itertools.islice(entries, _MAX_ENTRIES)
+            return sorted(Path(one.path) for one in first if not one.name.startswith("."))
+    except OSError:  # a folder that this user cannot list has nothing to offer
+        return []
+
+
+@functools.lru_cache(maxsize=64)
+def _read(request: str, _stamps: object) -> DataFiles:
+    command = [sys.executable, "-P", "-m", _PROGRAM]
+    try:
+        ran = subprocess.run(
+            command, input=request, capture_output=True, text=True, timeout=_SECONDS
+        )
+    except subprocess.TimeoutExpired:
+        return DataFiles(problem=f"reading them takes more than {_SECONDS} seconds")
+    if ran.returncode:
+        return DataFiles(problem=ran.stderr.strip().rpartition("\n")[2] or "the reader was killed")
+    return DataFiles(**json.loads(ran.stdout))

@@ -1,0 +1,330 @@
+"""The form with which the web page answers a request: its fields, and what a filled one means.
+
+The fields start with what the consent would get without any flags, and the answer is what they hold
+at the click, so an emptied field takes its setting away.
+"""
+
+import hashlib
+import json
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from fedoperator.api.base import check_name
+from fedoperator.api.consent import (
+    DEFAULT_LEDGER,
+    ConsentSpec,
+    Permissions,
+    RequestContext,
+    SiteSettings,
+)
+from fedoperator.common.errors import UsageError
+from fedoperator.owner import choices
+from fedoperator.owner.form import data_files
+from fedoperator.report.forms import Field, RequestForm
+from fedoperator.sites.records.consent import earlier, person, recipe_text, specs
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand
+from fedtrain.contract import DATA_ENV
+
+EXPIRY, SHARE = "until", "share"
+
+COLUMN = "column-"
+_LIVE_LOSS = "live-loss"
+_ROSTER_FACTS = (
+    "site_roster",
+    "proposed_roster",
+    "identity_folder",
+    "is_roster_read",
+    "members",
+    "key_holders",
+    "minimum",
+    "colluders",
+)
+_RESOURCES = ("data", "base", "scratch", "identity", "ledger")
+
+
+class ChangedRequestError(UsageError):
+    """The request is no longer the one that the page has shown."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"the request {name} has changed since it was shown to you, so nothing was done; "
+            "read it again"
+        )
+
+
+class FieldError(UsageError):
+    """A mistake that the page shows beside the input `field`."""
+
+    def __init__(self, field: str, message: str) -> None:
+        super().__init__(message)
+        self.field = field
+
+
+def build(
+    consent: Consent,
+    others: Iterable[Consent] = (),
+    *,
+    on_cluster: bool,
+    give: SiteSettings | None = None,
+) -> RequestForm:
+    """The form for a consent, from the same objects that the page describes.
+
+    Args:
+        others: The site's valid consents, from which a new training takes its settings.
+        give: What the fields start with instead, such as the settings of a trial.
+    """
+    if consent.status.asked is None:
+        return RequestForm(name=consent.name, training="", shown="")
+    until = datetime.now(UTC) + specs.DEFAULT_VALIDITY
+    spec, shown = _propose(consent, others, until)
+    spec = spec.replace(give=give or spec.give)
+    expiry = Field(
+        name=EXPIRY,
+        label="Allow until",
+        hint="You can withdraw at any time before.",
+        value=f"{until:%Y-%m-%d}",
+        kind="date",
+    )
+    share = Field(
+        name=SHARE,
+        label="Tell the coordinator whether the trial passes",
+        hint="It learns nothing else of the outcome.",
+        kind="checkbox",
+    )
+    return RequestForm(
+        name=consent.name,
+        training=consent.status.asked.training,
+        shown=shown,
+        fields=(*_list_fields(consent, spec, on_cluster), expiry, share),
+        is_trying=consent.spec.check is not None,
+    )
+
+
+def read(
+    consent: Consent,
+    others: Iterable[Consent],
+    typed: Mapping[str, str],
+    until: datetime,
+    *,
+    on_cluster: bool,
+) -> ConsentSpec:
+    """The spec that allows the request with the values of a filled form. Raises UsageError."""
+    spec, shown = _propose(consent, others, until)
+    if typed.get("shown") != shown:
+        raise ChangedRequestError(consent.name)
+    before = {one.name: one.value for one in _list_fields(consent, spec, on_cluster)}
+    now = {name: typed.get(name, "").replace("\r\n", "\n") for name in before}
+    # A field that the owner has left alone keeps what only YAML can say, such as a mount path.
+    edited = {name: text.strip() for name, text in now.items() if text != before[name]}
+    give = _remove_settings(spec.give, {name for name, text in edited.items() if not text})
+    if now.get("person", "").strip() and now.get("one-each"):
+        each = f"nobody has two {person.name_records(spec.allow)}"
+        raise UsageError(f"either name the column of a person, or say that {each}")
+    given = {name: edited.get(name) or None for name in _RESOURCES}
+    for name in () if on_cluster else ("data", "base"):
+        if (path := given[name]) and path.startswith("~/"):  # as a shell would
+            given[name] = os.path.expanduser(path)
+    is_remapped = any(name in ("labels", "encoding") or name.startswith(COLUMN) for name in edited)
+    mapped = now if is_remapped else {}
+    chosen = choices.Choices(
+        data=given["data"],
+        base=given["base"],
+        scratch=given["scratch"],
+        identity=given["identity"],
+        ledger=given["ledger"] and _parse_ledger(given["ledger"]),
+        person_column=edited.get("person") or None,
+        one_record_per_person=bool(edited.get("one-each")),
+        columns=[
+            f"{name.removeprefix(COLUMN)}={line}"
+            for name, text in mapped.items()
+            if name.startswith(COLUMN)
+            for line in _split_lines(text)
+        ],
+        labels=_split_lines(mapped.get("labels", "")),
+        encoding=mapped.get("encoding", "").strip() or None,
+        reset_mapping=is_remapped,
+        live_loss=bool(edited[_LIVE_LOSS]) if _LIVE_LOSS in edited else None,
+    )
+    return choices.apply(consent, spec.replace(give=give), chosen, on_cluster=on_cluster)
+
+
+def check_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> None:
+    """Raise FieldError if a recipe would have no data. A script may find its data by itself."""
+    allow, give, context = spec.allow, spec.give, consent.status.context
+    assert allow is not None
+    if RecipeCommand.parse(allow) is None or DATA_ENV in give.env or DATA_ENV in allow.env:
+        return
+    if on_cluster and give.data is None:
+        raise FieldError("data", "name the volume claim that holds your data")
+    # An agent without a context does not say whether its own environment names a folder.
+    if not on_cluster and context is not None and context.data_folder is None:
+        raise FieldError("data", "name the folder that holds your data")
+
+
+def check_person(consent: Consent, spec: ConsentSpec) -> None:
+    """Raise UsageError if a terminal would still ask who counts as one person."""
+    if person.needs_answer(spec) and spec.give.person is None and _takes_answers(consent):
+        raise UsageError(
+            "the privacy budget protects people, so name the column that identifies a person, or "
+            f"say that nobody has two {person.name_records(spec.allow)}"
+        )
+
+
+def _propose(
+    consent: Consent, others: Iterable[Consent], until: datetime
+) -> tuple[ConsentSpec, str]:
+    """The spec that the page describes, and a digest of all that it says about the request."""
+    last, status = earlier.find(consent, others), consent.status
+    spec = earlier.propose_spec(consent, last, until)
+    ignored: dict[str, Any] = {"network": {"time", "message"}}  # each trial repeats that check
+    if status.asked is not None and status.asked.roster is not None:
+        # Accepting the roster changes these, and the request's fingerprint stands for them.
+        ignored |= dict.fromkeys(_ROSTER_FACTS, True)
+    volatile = {"context": ignored}
+    parts = [
+        consent.name,
+        status.model_dump(mode="json", include={"asked", "context", "resident"}, exclude=volatile),
+        consent.spec.model_dump(mode="json", exclude={"check"}),
+        last and last.spec.model_dump(mode="json", exclude={"check"}),  # what it is compared with
+        spec.model_dump(mode="json", exclude={"check": True, "allow": {"until"}}),
+    ]
+    return spec, hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()
+
+
+def _takes_answers(consent: Consent) -> bool:
+    return bool((consent.status.context or RequestContext()).can_set_person)
+
+
+def _list_fields(consent: Consent, spec: ConsentSpec, on_cluster: bool) -> Iterator[Field]:
+    allow, give = spec.allow, spec.give
+    assert allow is not None
+    command = RecipeCommand.parse(allow)
+    place = "volume claim" if on_cluster else "folder"
+    data = give.data and give.data.claim_name if on_cluster else give.env.get(DATA_ENV)
+    where = (
+        "The name of a PersistentVolumeClaim" if on_cluster else "Its path on the site's machine"
+    )
+    if command is not None and (patterns := data_files.list_patterns(command)):
+        where += f". It must hold {data_files.describe_patterns(patterns)}"
+    yield Field(name="data", label=f"Data {place}", hint=f"{where}.", value=data or "")
+    base = give.base and give.base.claim_name if on_cluster else give.base_folder
+    yield Field(
+        name="base",
+        label=f"Base model {place}",
+        hint="Your own copy of the base model, if the training needs one.",
+        value=base or "",
+        is_folded=not base and (command is None or allow.base is not None),
+    )
+    if on_cluster:
+        yield Field(
+            name="scratch",
+            label="Scratch volume claim",
+            hint="For state that never leaves the site, such as the privacy ledger.",
+            value=give.scratch.claim_name if give.scratch else "",
+            is_folded=not (give.scratch or allow.budget or allow.roster),
+        )
+        yield Field(
+            name="identity",
+            label="Identity",
+            hint="The name of the Secret with the key that signs your updates.",
+            value=give.identity.secret_name if give.identity else "",
+            is_folded=not (give.identity or allow.roster),
+        )
+    if allow.budget is not None:
+        yield Field(
+            name="ledger",
+            label="Privacy ledger",
+            hint=f"For a separate group of people; otherwise “{DEFAULT_LEDGER}” is used.",
+            value=give.ledger or "",
+            is_folded=not give.ledger,
+        )
+    if allow.budget is None and not allow.only_evaluates:
+        yield Field(
+            name=_LIVE_LOSS,
+            label="Let the coordinator watch the training loss during a round",
+            hint="It stays at your site if updates are sealed, or your list of metrics lacks it.",
+            value="on" if spec.live_loss else "",
+            kind="checkbox",
+            is_folded=not spec.live_loss,
+        )
+    if command is not None and _takes_answers(consent):
+        yield from _list_recipe_fields(command, allow, give)
+    if command is not None and (consent.status.context or RequestContext()).can_set_encoding:
+        yield Field(
+            name="encoding",
+            label="Encoding of your text files",
+            hint="Such as gb18030, if they are not UTF-8, UTF-16 or Windows-1252.",
+            value=give.encoding or "",
+            is_folded=not give.encoding,
+        )
+
+
+def _list_recipe_fields(
+    command: RecipeCommand, allow: Permissions, give: SiteSettings
+) -> Iterator[Field]:
+    is_folded = allow.budget is None and give.person is None
+    theirs = command.person and person.describe(command.person, allow)
+    guess = f"The coordinator guesses that {theirs}." if theirs else ""
+    hints = "It has the same value in all records of one person.", command.info.columns_note, guess
+    yield Field(
+        name="person",
+        label="Column that identifies a person",
+        hint=" ".join(filter(None, hints)),
+        value=(give.person and give.person.column) or "",
+        is_folded=is_folded,
+    )
+    yield Field(
+        name="one-each",
+        label=f"Nobody has two {command.info.records}",
+        hint=f"Tick this instead of naming a column. {command.info.records_note}".rstrip(),
+        value="on" if give.person and give.person.one_record_each else "",
+        kind="checkbox",
+        is_folded=is_folded,
+        is_alternative=True,
+    )
+    own = give.columns.list_pairs() if give.columns else []
+    for role in command.info.roles:
+        if role == "patient":
+            continue
+        names = "\n".join(name for other, name in own if other == role)
+        yield Field(
+            name=COLUMN + role,
+            label=f"Your column for “{role}”",
+            hint="One name on each line." if role == "context" else "If it has another name.",
+            value=names,
+            kind="lines" if role == "context" else "text",
+            is_folded=not names,
+        )
+    if targets := command.list_map_targets():
+        yield Field(
+            name="labels",
+            label="Your words for the labels",
+            hint=f"One word=label on each line. The labels are {recipe_text.list_labels(targets)}.",
+            value="\n".join(f"{word}={label}" for word, label in (give.label_map or {}).items()),
+            kind="lines",
+            is_folded=not give.label_map,
+        )
+
+
+def _remove_settings(give: SiteSettings, emptied: set[str]) -> SiteSettings:
+    names = emptied & set(_RESOURCES)
+    if "base" in emptied:
+        names.add("base_folder")
+    if emptied & {"person", "one-each"}:
+        names.add("person")
+    if "data" in emptied and give.data is None:
+        give = give.replace(env={name: text for name, text in give.env.items() if name != DATA_ENV})
+    return give.replace(**dict.fromkeys(names))
+
+
+def _split_lines(text: str) -> list[str]:
+    return [line.strip() for line in text.split("\n") if line.strip()]
+
+
+def _parse_ledger(text: str) -> str:
+    if mistake := check_name(text):
+        raise UsageError(f"--ledger {mistake}")
+    return text

@@ -1,0 +1,1 @@
+"""Finds, shows and changes a privacy ledger for its owner."""

@@ -1,0 +1,121 @@
+"""What the site got from each training: whether it gained over training alone, and the model."""
+
+from fedoperator.common.formatting import pluralize
+from fedoperator.owner.page import terms
+from fedoperator.owner.page.terms import Finding
+from fedoperator.owner.page.values import Outcome, SitePage
+from fedoperator.report import markup, widgets
+from fedoperator.report.markup import Cell, Code, Exact, Raw, element, join
+from fedoperator.report.widgets import paragraph
+from fedoperator.verdicts import gain, gain_text
+from fedoperator.verdicts.main_metric import Criterion
+from fedoperator.verdicts.measured import Measured
+
+_MEANING = (
+    "Alone is the model that this training started from, trained further by your site on its own "
+    "data, without noise. If it started from an earlier shared model, Alone keeps all that this "
+    "had learned from the others, so it does not show how you would do without them. Together is "
+    "the new shared model. The training's program measured each once, on the test data at your "
+    "site."
+)
+_INTERVAL = "The true difference is probably in that interval; if it includes 0, there may be none."
+_UNKNOWN = "Gain unknown"
+
+
+def render(site: SitePage) -> Raw:
+    if not site.outcomes:
+        text = "This cannot be read." if site.outcomes is None else "No training has ended yet."
+        return element("p", text, class_="empty")
+    return join(map(_render_outcome, site.outcomes))
+
+
+def describe_gain(scores: Measured, own: Criterion | None = None) -> Finding:
+    """Whether the shared model is better than the participant's own. own: see `Outcome`."""
+    if (found := gain.judge(scores, own)) is None:
+        return Finding(_UNKNOWN, "plain", _explain_absence(scores))
+    verdict = gain_text.name_verdict(found)
+    verdict = f"You {verdict}" if found.verdict is gain.Verdict.GAINED else verdict.capitalize()
+    meaning = _INTERVAL if found.interval else gain_text.UNTESTED
+    text = (
+        f"Judged by {found.criterion.describe()}. The shared model has "
+        f"{gain_text.describe_evidence(found)}. {meaning}"
+    )
+    return Finding(verdict, gain_text.choose_tone([found]), text)
+
+
+def _explain_absence(scores: Measured) -> str:
+    if not scores.together:
+        return "Your site has not tested the final model."
+    if not scores.together.keys() & scores.alone.keys():
+        return "Your site has no score of a model trained on its data alone to compare with."
+    return gain_text.UNKNOWN_DIRECTION
+
+
+def _render_outcome(outcome: Outcome) -> Raw:
+    title, key = terms.name_training(outcome.name, outcome.uid), f"result-{outcome.uid}"
+    if not outcome.folder:
+        text = (
+            "The training has succeeded, but your site does not have its model: it may still be on "
+            "its way, or the coordinator does not share it, your consent had ended, or it was "
+            "deleted. So this page cannot say whether you gained."
+        )
+        if outcome.has_failed:
+            text = f"The training failed in round {outcome.round}, so there is no model."
+        state = widgets.badge("Failed", "bad") if outcome.has_failed else widgets.badge("No model")
+        return widgets.card(join([title, state]), paragraph(outcome.problem or text), key=key)
+    findings = {
+        name: describe_gain(scores, outcome.criterion) for name, scores in outcome.scores.items()
+    }
+    tones = {finding.tone for finding in findings.values()}
+    compared = any(scores.alone or scores.together for scores in outcome.scores.values())
+    return widgets.card(
+        join([title, widgets.badge(f"Finished after {pluralize(outcome.round, 'round')}")]),
+        outcome.shortfall and paragraph(outcome.shortfall),
+        *(_render_scores(outcome, name, finding) for name, finding in findings.items()),
+        markup.note(_MEANING if compared else ""),
+        _render_model(outcome),
+        tone=tones.pop() if len(tones) == 1 else "plain",
+        key=key,
+    )
+
+
+def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
+    scores = outcome.scores[participant]
+    named = {"Before training#": scores.initial} if scores.initial else {}
+    named |= {"Alone#": scores.alone, "Together#": scores.together}
+    headers, columns = ("Score", *named, "Verdict"), named.values()
+    rows: list[list[Cell]] = [
+        [
+            metric,
+            *(Exact(one.get(metric)) for one in columns),
+            _name_verdict(scores, metric, outcome.criterion),
+        ]
+        for metric in sorted({metric for one in columns for metric in one})
+    ]
+    verdict = f"{participant}: {finding.verdict}" if len(outcome.scores) > 1 else finding.verdict
+    key, caption = f"scores-{outcome.uid}-{participant}", f"On the test data of {participant}"
+    return join(
+        [
+            element("p", verdict, class_=f"big verdict {finding.tone}"),
+            paragraph(finding.text),
+            markup.table(key, caption, headers, rows) if rows else None,
+        ]
+    )
+
+
+def _name_verdict(scores: Measured, metric: str, own: Criterion | None) -> str:
+    found = gain.judge_metric(scores, metric, own)
+    return gain_text.name_verdict(found) if found else "unknown"
+
+
+def _render_model(outcome: Outcome) -> Raw:
+    fetch = outcome.fetch and paragraph("Your administrator copies it with ", Code(outcome.fetch))
+    private = "It was trained without noise, so share it only as you would share your data."
+    adapted = [paragraph(Code(folder)) for folder in outcome.adapted]
+    return widgets.facts(
+        [
+            ("The model is in", join([paragraph(Code(outcome.folder)), fetch])),
+            ("To load it in Python", outcome.code and widgets.code_block(outcome.code)),
+            ("Adapted to your data", join([*adapted, markup.note(private)]) if adapted else None),
+        ]
+    )

@@ -1,0 +1,65 @@
+"""The card on which an owner compares a proposed roster with the other members, and accepts it."""
+
+from fedoperator.common.formatting import join_names
+from fedoperator.owner.page.values import RosterReview, SitePage
+from fedoperator.report import forms, markup, widgets
+from fedoperator.report.forms import Field, Live
+from fedoperator.report.markup import Raw, element, join
+from fedoperator.report.widgets import paragraph
+
+_WHY = (
+    "The roster lists the members and their keys. It came through the coordinator, so call the "
+    "other members, on numbers that you already know, to check that you all got the same one."
+)
+
+
+def render(roster: RosterReview, name: str, live: Live | None) -> Raw:
+    key = f"roster-{name}"
+    if roster.refusal:
+        title = element("h4", "Your site refuses this list of members (roster)")
+        why = element("p", widgets.prose(roster.refusal), class_="sentence")
+        return widgets.notice(title, why, tone="bad", key=key)
+    others = join_names(roster.others, len(roster.others))
+    facts = [
+        ("Other members", others),
+        ("What has changed", widgets.bullets(roster.changes)),
+        ("Terms", element("div", *map(_render_term, roster.terms), class_="terms")),
+        ("Read this out", _render_digits(roster) if live else None),
+    ]
+    fields = [
+        Field(
+            name="fingerprint",
+            label="The digits that the others read out",
+            hint="Type what you hear. Never take them from the coordinator, or from this page.",
+            is_required=True,
+        ),
+        Field(
+            name="confirmed",
+            label=f"Every other member ({others}) read out their name and the same digits from "
+            "their own page",
+            kind="checkbox",
+            is_required=True,
+        ),
+    ]
+    return widgets.notice(
+        element("h4", "First, confirm the members in a call"),
+        paragraph(_WHY),
+        widgets.facts(facts),
+        forms.render_roster(live, name, fields) if live else markup.note("Use the live page."),
+        key=key,
+    )
+
+
+def hide_claims(body: Raw, site: SitePage) -> Raw:
+    for request in (*site.waiting, *site.refused):
+        body = Raw(request.context.hide_claim(body, request.allow.roster))
+    return body
+
+
+def _render_term(line: str) -> Raw:
+    return widgets.bullets([line[2:]]) if line.startswith("- ") else paragraph(line)
+
+
+def _render_digits(roster: RosterReview) -> Raw:
+    digits = element("p", roster.fingerprint, class_="fingerprint")
+    return join([paragraph(f"We are {roster.name}, and our digits are:"), digits])

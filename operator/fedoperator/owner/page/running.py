@@ -1,0 +1,100 @@
+"""What runs now: each allowed training that has not ended."""
+
+from datetime import timedelta
+
+from fedoperator.api.consent import SiteActivity
+from fedoperator.common.formatting import pluralize
+from fedoperator.owner.page import terms
+from fedoperator.owner.page.values import Running, SitePage
+from fedoperator.report import forms, markup, widgets
+from fedoperator.report.forms import Live
+from fedoperator.report.markup import Raw, element, join
+from fedoperator.rounds.activity_text import format_progress
+from fedtrain.contract import Role
+
+_UNSAVED = "Your changes under Change settings are not saved, so the tasks still use the old ones."
+_TASKS: dict[str, str] = {
+    Role.TRAIN: "Your update",
+    Role.EVALUATE: "The test of the shared model",
+    Role.PERSONALIZE: "Your adapted model",
+    Role.ALONE: "Your comparison model",
+}
+
+
+def render(site: SitePage, live: Live | None) -> Raw:
+    cards = [_render_training(site, training, live) for training in site.running]
+    return join(cards or [element("p", "No training is running.", class_="empty")])
+
+
+def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw:
+    training, _, participant = running.form.name.partition(".")
+    until, last = running.allow.until, running.activity
+    expiry = "until you withdraw it" if until is None else f"until {until:%Y-%m-%d}"
+    protection = [one.badge for one in terms.judge_request(running.allow, running.context)]
+    if running.context.network is not None:
+        protection.append(terms.label_network(running.context.network).badge)
+    facts = [
+        ("Last step", f"{last.text} ({last.time[:16]} UTC)" if last else None),
+        ("Sent so far", running.sent),
+        ("Data", running.data),
+        ("Protection", join(protection, " ")),
+        ("Your consent", f"For {participant}, {expiry}"),
+    ]
+    return widgets.card(
+        join([terms.name_training(training, running.allow.training), _render_state(site, running)]),
+        _render_progress(running),
+        _render_tasks(running.progress) if running.progress else None,
+        widgets.facts(facts),
+        _render_failures(running, live),
+        widgets.notice(_UNSAVED, tone="warn") if running.is_unsaved else None,
+        forms.render_change(live, running.form) if live else None,
+        forms.render_withdraw(live, running.form) if live else None,
+        tone="info",
+        key=f"running-{running.form.name}",
+    )
+
+
+def _render_state(site: SitePage, running: Running) -> Raw:
+    if site.is_stopped:
+        return widgets.badge("Paused: your agent is not running", "warn")
+    if running.is_suspended:
+        return widgets.badge("Suspended by the coordinator", "warn")
+    if running.activity is None:
+        return widgets.badge("Allowed", "info")
+    # A site is not told when a coordinator disappears.
+    yesterday, shown = site.now - timedelta(days=1), running.progress
+    is_working = shown is not None and shown.updated_at > yesterday
+    if not is_working and running.activity.time < f"{yesterday:%Y-%m-%d %H:%M:%S}":
+        return widgets.badge(f"No new step since {running.activity.time[:10]}", "warn")
+    return widgets.badge("Running", "info")
+
+
+def _render_progress(running: Running) -> Raw | None:
+    number, planned = running.round, running.context.rounds
+    if not number:
+        return None
+    if not planned or number > planned:
+        return widgets.paragraph(f"Round {number:,}")
+    text = f"Round {number:,} of {planned:,} planned"
+    return join([widgets.paragraph(text), widgets.bar(number, planned, text)])
+
+
+def _render_tasks(shown: SiteActivity) -> Raw:
+    """The figures come with their time, because an agent that is down cannot take them back."""
+    parts = []
+    for task in shown.tasks:
+        what = f"{_TASKS.get(task.role, task.role)} in round {task.round:,}"
+        text = f"{what}: {format_progress(task, shown.updated_at)}"
+        parts.append(widgets.paragraph(text))
+        if task.step is not None and task.total:
+            parts.append(widgets.bar(task.step, task.total, text))
+    return join([*parts, markup.note(f"As of {shown.updated_at:%Y-%m-%d %H:%M:%S} UTC.")])
+
+
+def _render_failures(running: Running, live: Live | None) -> Raw | None:
+    if not running.failures:
+        return None
+    text = f"{pluralize(running.failures, 'task')} at your site failed. Tell your administrator."
+    why = widgets.code_block("\n".join(running.quotes)) if live else None
+    note = None if live else markup.note("This file leaves out why, because that may quote data.")
+    return widgets.notice(widgets.paragraph(text), why, note, tone="bad")

@@ -1,0 +1,69 @@
+"""Reads the trainings that have ended at a site, and the models that they have left."""
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.owner.page.values import Outcome
+from fedoperator.sites.records.results import adapted, final_models, lines
+from fedoperator.sites.records.results.history import Entry
+from fedoperator.sites.records.storage import CLAIM
+from fedoperator.verdicts.measured import Measured
+from fedtrain.cards import card_code
+
+END_PHASES = ("Succeeded", "Failed")
+
+_COPY = "copy"
+_FOLDER_LINE = re.compile('^folder = "\\.".*$', re.MULTILINE)
+
+
+def collect(root: Path, history: Mapping[str, Entry], namespace: str | None) -> list[Outcome]:
+    """The outcomes in an agent's folder, or in a copy of the claim in `namespace`."""
+    found = [_read_result(root, path, namespace) for path in final_models.list_results(root)]
+    shortfalls = {uid: lines.describe_shortfall(entry.reason) for uid, entry in history.items()}
+    found = [replace(one, shortfall=shortfalls.get(one.uid, "")) for one in found]
+    return [*found, *_list_missing(history, {outcome.uid for outcome in found})]
+
+
+def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
+    def locate(folder: Path) -> str:
+        inside = f"{folder.relative_to(root)} on the volume claim {CLAIM}"
+        return escape.line(str(folder) if namespace is None else inside)
+
+    try:
+        result, code = final_models.read_result(path), card_code.choose_code(path)
+    except (UsageError, OSError):
+        problem = f"The description of the model in {locate(path)} cannot be read."
+        return Outcome(name=escape.line(path.name), uid=path.name[-8:], scores={}, problem=problem)
+    folder = path if namespace is None else _COPY / path.relative_to(root)
+    goal = result.criterion
+    tuned = path.with_name(path.name + adapted.SUFFIX)
+    return Outcome(
+        name=escape.line(result.origin.name),
+        uid=escape.line(result.uid),
+        round=result.round,
+        scores={name: _convert(own) for name, own in result.figures.items()},
+        criterion=replace(goal, metric=escape.line(goal.metric)) if goal else None,
+        folder=locate(path),
+        fetch="" if namespace is None else f"fedtrain site log -n {namespace} --copy {_COPY}",
+        code=_FOLDER_LINE.sub(lambda _: f"folder = {str(folder)!r}", code or ""),
+        adapted=[locate(one) for one in sorted(tuned.glob("[!.]*/"))],
+    )
+
+
+def _convert(own: final_models.Figures) -> Measured:
+    initial, alone, together = (
+        {escape.line(name): value for name, value in metrics.items()}
+        for metrics in (own.initial, own.alone, own.together)
+    )
+    return Measured(initial=initial, alone=alone, together=together, records=own.records)
+
+
+def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Outcome]:
+    for uid, entry in history.items():
+        if entry.phase in END_PHASES and entry.participants and uid not in stored:
+            name, has_failed = escape.line(entry.name), entry.phase == "Failed"
+            yield Outcome(name=name, uid=uid, has_failed=has_failed, round=entry.round, scores={})

@@ -1,0 +1,159 @@
+"""Turns a site's consents and the records in its agent's folder into the owner's page."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.common.file_stamps import Stamp, read_stamp
+from fedoperator.common.formatting import join_first
+from fedoperator.owner import own_site, summary
+from fedoperator.owner.own_site import Site
+from fedoperator.owner.page.values import Ledger, SitePage
+from fedoperator.owner.state import audit, ledgers, outcomes
+from fedoperator.owner.state.requests import Describer, Draft
+from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.results.history import Entry, History
+
+_COPY = "This is a copy of a site's records, so it says nothing about what has happened since."
+_NO_LEDGER = (
+    "There is no privacy ledger here. A copy from `fedtrain site log --copy` has none, and an "
+    "agent before 0.3.0 on a cluster keeps it where this page cannot read it."
+)
+
+
+@dataclass(slots=True)
+class Records:
+    """An agent's folder, or a copy of its claim. The log is verified again only after a change."""
+
+    root: Path
+    _log: tuple[list[Stamp], audit.Digest] | None = field(default=None, init=False)
+
+    def read_log(self) -> audit.Digest:
+        """Raises UsageError and OSError."""
+        paths = [*(self.root / log.FOLDER).glob("*"), *(self.root / "consents").glob("*.yaml")]
+        stamps = [read_stamp(path) for path in sorted(paths)]
+        if self._log is None or self._log[0] != stamps:
+            self._log = stamps, audit.Digest.read(self.root)
+        return self._log[1]
+
+
+def describe_site(
+    site: Site,
+    records: Records | None,
+    checks: Mapping[str, str],
+    *,
+    is_live: bool,
+    drafts: Sequence[Draft] = (),
+) -> SitePage:
+    """The page, with a gap for each kind of record that cannot be read. See `Describer`."""
+    gaps = [f"The consent {name} is invalid, so it allows nothing." for name in site.errors]
+    if is_live:  # an error may quote the value of a variable
+        gaps = [f"{gap} {error}" for gap, error in zip(gaps, site.errors.values(), strict=True)]
+    is_copy = site.folder is not None and own_site.is_copy(site.folder.root)
+    gaps += [_COPY] if is_copy else []
+    digest, known, history, lost = None, None, {}, {}
+    if records is not None:
+        # The log comes first, so that the ledgers have a charge for each of its updates.
+        try:
+            digest = records.read_log()
+        except (UsageError, OSError) as error:
+            gaps.append(f"The audit log cannot be read: {error}.")
+        try:
+            known = ledgers.read(records.root)
+            lost = ledgers.describe_losses(records.root) if known and digest else {}
+        except UsageError as error:
+            gaps.append(f"The privacy ledger cannot be read: {error}.")
+        if known == {} and digest is not None and digest.totals.trainings:
+            known = None
+            gaps.append(_NO_LEDGER)
+        found = History(records.root)
+        history = found.entries
+        gaps += [f"The record of the training {path.stem} is damaged." for path in found.unreadable]
+    root = None if records is None else records.root
+    describer = Describer(
+        site=site,
+        root=root,
+        log=digest,
+        checks=checks,
+        is_live=is_live,
+        known=known,
+        lost=lost,
+        drafts=drafts,
+    )
+    page = _describe_consents(describer, history)
+    page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(site))
+    page = replace(page, is_stopped=page.is_stopped and not is_copy)
+    exposures = {uid: entry.exposure for uid, entry in history.items()}
+    if known is not None:
+        names = dict(_list_names(site, history))
+        cards = {name: ledgers.describe(name, one, names, exposures) for name, one in known.items()}
+        for name, card in lost.items():
+            cards[name] = replace(card, trainings=cards.get(name, card).trainings)
+        page = replace(page, ledgers=list(cards.values()))
+    if digest is not None:
+        charges = None if known is None else ledgers.count_charges(known)
+        logged = audit.describe_log(digest, charges, is_live=is_live)
+        sent = [replace(one, exposure=exposures.get(one.uid)) for one in logged.sent]
+        page = replace(page, log=replace(logged, sent=sent))
+    if root is not None:
+        ended = outcomes.collect(
+            root, history, None if site.server is None else site.server.namespace
+        )
+        order = {uid: index for index, uid in enumerate(digest.totals.trainings if digest else ())}
+        page = replace(page, outcomes=sorted(ended, key=lambda one: -order.get(one.uid, -1)))
+    return page
+
+
+def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> SitePage:
+    site, waiting, refused, running = describer.site, [], [], []
+    for consent in site.consents:
+        if (asked := consent.status.asked) is None:
+            continue
+        entry = history.get(asked.training) or Entry(name="")
+        answer, is_allowed = summary.describe_answer(consent)
+        if answer == "refused":
+            # Allowing a training that has succeeded still fetches its model.
+            if entry.stored is None and entry.phase != "Failed":
+                refused.append(describer.describe_request(consent))
+        elif entry.phase in outcomes.END_PHASES:
+            continue
+        elif is_allowed and not (summary.list_blockers(consent) or describer.review(consent)):
+            is_suspended = entry.phase == "Suspended"
+            running.append(describer.describe_running(consent, is_suspended=is_suspended))
+        else:
+            waiting.append(describer.describe_request(consent))
+    if site.server is not None:
+        short, place = site.server.namespace, f"the namespace {site.server.namespace}"
+    else:
+        assert site.folder is not None
+        short, place = site.folder.root.name, f"the folder {site.folder.root}"
+    participants = sorted({consent.name.partition(".")[2] for consent in site.consents})
+    return SitePage(
+        name=escape.line(join_first(participants, 3) or short),
+        place=escape.line(place),
+        now=datetime.now(UTC),
+        is_stopped=site.folder is not None and not site.folder.is_locked,
+        waiting=waiting,
+        refused=refused,
+        running=running,
+        outcomes=None,
+    )
+
+
+def _list_names(site: Site, history: Mapping[str, Entry]) -> Iterator[tuple[str, str]]:
+    yield from ((uid, entry.name) for uid, entry in history.items())
+    for consent in site.consents:
+        if consent.status.asked is not None:
+            yield consent.status.asked.training, consent.name.partition(".")[0]
+
+
+def _recall_ledgers(site: Site) -> list[Ledger]:
+    """What the consents say about the ledgers, for when those cannot be read."""
+    said: dict[str, list[str]] = {}
+    for consent in site.consents:
+        for name, text in consent.status.ledgers.items():
+            said.setdefault(name, []).append(f"When {consent.name} last asked for work: {text}")
+    return [Ledger(name=name, summary=escape.line(" ".join(one))) for name, one in said.items()]

@@ -1,0 +1,289 @@
+"""Describes a site's consents for the owner's page, as `fedtrain consent` and `describe` do."""
+
+import contextlib
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pydantic
+
+from fedoperator.api.consent import (
+    DEFAULT_LEDGER,
+    ConsentSpec,
+    Permissions,
+    RequestContext,
+    SiteSettings,
+)
+from fedoperator.common import escape
+from fedoperator.common.formatting import truncate
+from fedoperator.owner import proposed_roster, summary
+from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.form import column_menus, data_files, request_form
+from fedoperator.owner.own_site import Site
+from fedoperator.owner.page.values import Ledger, Request, RosterReview, Running, Trial
+from fedoperator.owner.state import audit, ledgers
+from fedoperator.report.forms import RequestForm
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.records.audit import formats
+from fedoperator.sites.records.audit.log import Entry
+from fedoperator.sites.records.consent import changes, earlier, request_text, roster_check
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.overview import Overview
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand, keep_fitting
+from fedoperator.sites.records.ledger import overview
+from fedoperator.sites.records.trial import files, findings
+from fedtrain.contract import DATA_ENV
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """What the owner has entered in the form of a consent, but not allowed."""
+
+    consent: Consent
+    give: SiteSettings
+
+    def applies_to(self, consent: Consent) -> bool:
+        old, new = self.consent.status, consent.status
+        is_same = (self.consent.name, old.asked) == (consent.name, new.asked)
+        return is_same and self.consent.has_answer_of(consent)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Describer:
+    """Describes the consents of one site, each of which must have a request.
+
+    Args:
+        root: The agent's folder, or a copy of its claim if there is one.
+        checks: The id of each consent's last trial that `root` and `log` know of.
+        is_live: Whether to read what may quote a record.
+        known: The privacy ledgers by name, if they can be read.
+        lost: Those that lack part of the log.
+    """
+
+    site: Site
+    root: Path | None
+    log: audit.Digest | None
+    checks: Mapping[str, str]
+    is_live: bool
+    known: Mapping[str, ledgers.Ledger] | None = None
+    lost: Mapping[str, Ledger] = field(default_factory=dict)
+    drafts: Sequence[Draft] = ()
+
+    @property
+    def _on_cluster(self) -> bool:
+        return self.site.folder is None
+
+    def describe_request(self, consent: Consent) -> Request:
+        last = earlier.find(consent, self.site.consents)
+        proposed = earlier.propose_spec(consent, last, datetime.now(UTC))
+        tried = self._find_tried(consent, proposed)
+        give = self._find_draft(consent) or tried or proposed.give
+        spec = proposed.replace(give=give)
+        if self.site.server is not None:
+            spec = ClusterConsentStore(self.site.server).add_identity(spec)
+        assert spec.allow is not None
+        shown = self._add_roster(consent, spec)
+        found = changes.compare(shown, last, None if self._on_cluster else self.root, spec)
+        rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self._on_cluster)
+        answer, is_allowed = summary.describe_answer(consent)
+        trial = self._describe_trial(consent, spec.allow)
+        if trial and trial.state == "Passed" and tried and tried.to_dict() != give.to_dict():
+            trial = replace(trial, state="Edited")
+        request = Request(
+            form=self._build_form(consent, spec),
+            overview=Overview.of(shown, spec, _quote),
+            is_unsaved=give != proposed.give,
+            roster=self.review(consent),
+            answer="allowed, but held back" if is_allowed else answer,
+            allow=spec.allow,
+            context=shown.status.context or RequestContext(),
+            rows=[(label, escape.line(text)) for label, text in rows if label != "Expires"],
+            is_recipe=RecipeCommand.parse(spec.allow) is not None,
+            metrics=None
+            if spec.leaves is None
+            else [escape.line(one) for one in spec.leaves.metrics],
+            ledger=spec.give.ledger or DEFAULT_LEDGER,
+            comparison="" if found is None else found.headline,
+            changes=() if found is None else found.items,
+            kept=earlier.describe_kept(consent, spec, last) or "",
+            trial=trial,
+        )
+        return self._add_obstacles(request, shown)
+
+    def review(self, consent: Consent) -> RosterReview | None:
+        """The request's roster, if the owner has yet to accept it."""
+        if (found := proposed_roster.review(consent, self.site.server)) is None:
+            return None
+        return RosterReview(
+            refusal=escape.line(found.refusal),
+            fingerprint=found.fingerprint,
+            name=escape.line(found.name),
+            others=[escape.line(one) for one in found.others],
+            terms=[escape.line(one) for one in found.terms],
+            changes=[escape.line(one) for one in found.changes],
+        )
+
+    def _add_obstacles(self, request: Request, consent: Consent) -> Request:
+        """Add what keeps the training from starting: as a step on the page, or else as a text."""
+        texts, need = summary.list_blockers(consent), None
+        missing, _ = overview.read_missing(texts) or (None, "")
+        needs_exemption = overview.NO_BUDGET in texts
+        if missing is not None and self.is_live:
+            texts = texts[:-2]
+        if request.roster is None:
+            texts = [roster_check.describe_mismatch(consent) or "", *texts]
+        else:
+            texts = [text for text in texts if text not in roster_check.NOT_ACCEPTED]
+        try:
+            if self.known:
+                lost = self.lost.get(request.ledger)
+                need = ledgers.find_need(request.ledger, self.known, request.allow, missing, lost)
+        except (ValueError, OverflowError) as error:
+            texts = [*texts, f"the privacy budget is unusable: {error}"]
+        obstacles = [escape.line(text) for text in texts if text]
+        return replace(
+            request,
+            obstacles=obstacles,
+            need=need,
+            missing=missing,
+            needs_exemption=needs_exemption,
+        )
+
+    def _build_form(self, consent: Consent, spec: ConsentSpec) -> RequestForm:
+        others, folder = self.site.consents, self.site.folder
+        form = request_form.build(consent, others, on_cluster=self._on_cluster, give=spec.give)
+        if not self.is_live or folder is None or not (command := RecipeCommand.parse(spec.allow)):
+            return form
+        found = data_files.inspect(consent, spec, is_cached=True)
+        data, *fields = column_menus.add_menus(form.fields, command, found)
+        if found is None or found.unmatched:
+            scripts = (consent.status.context or RequestContext()).scripts_folder
+            starts = [Path(one) for one in (data.value, scripts, folder.root.parent) if one]
+            data = replace(data, choices=data_files.suggest_folders(command, starts, folder.root))
+        return replace(form, fields=[data, *fields])
+
+    def describe_running(self, consent: Consent, *, is_suspended: bool) -> Running:
+        allow, participant = consent.spec.allow, consent.name.partition(".")[2]
+        assert allow is not None
+        step = self.log.steps.get((allow.training, participant)) if self.log else None
+        activity = None if step is None else audit.describe_line(step)
+        failures = [escape.line(one) for one in summary.list_failures(self.site, consent)]
+        give = self._find_draft(consent) or consent.spec.give
+        form = self._build_form(consent, consent.spec.replace(give=give))
+        unused = request_form.EXPIRY, request_form.SHARE
+        return Running(
+            form=replace(form, fields=[one for one in form.fields if one.name not in unused]),
+            allow=allow,
+            context=self._add_roster(consent, consent.spec).status.context or RequestContext(),
+            data=request_text.describe_data(consent, consent.spec, on_cluster=self._on_cluster),
+            sent=summary.describe_sent(consent),
+            round=None if activity is None else activity.round,
+            activity=activity,
+            progress=consent.status.activity,
+            is_suspended=is_suspended,
+            is_unsaved=give.to_dict() != consent.spec.give.to_dict(),
+            failures=len(failures),
+            quotes=failures if self.is_live else (),
+        )
+
+    def _add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
+        server = self.site.server
+        return consent if server is None else ClusterConsentStore(server).add_roster(consent, spec)
+
+    def _find_draft(self, consent: Consent) -> SiteSettings | None:
+        return next((one.give for one in self.drafts if one.applies_to(consent)), None)
+
+    def _find_tried(self, consent: Consent, spec: ConsentSpec) -> SiteSettings | None:
+        """The settings of the last trial of this request, unless the owner has answered with
+        settings of their own."""
+        allow, own = spec.allow, consent.spec
+        assert allow is not None
+        is_answered = allow.training == (own.allow.training if own.allow else own.refuse)
+        if is_answered and own.give != SiteSettings():
+            return None
+        if own.check is not None and own.check.allow.training == allow.training:
+            return keep_fitting(allow, own.check.give)
+        entry = self.log.trials.get(consent.name) if self.log else None
+        if entry is None or not _has_tried(entry, allow):
+            return None
+        # The log has no variables, and an agent before 0.4.0 has logged only the data.
+        document, data = spec.give.to_dict(), entry.get("data")
+        if isinstance(logged := entry.get("give"), dict):
+            document = logged | {name: document[name] for name in ("env", "trainer")}
+        if data and data != allow.env.get(DATA_ENV):  # that was the coordinator's choice
+            if self._on_cluster:
+                document.setdefault("data", {"claimName": data})
+            else:
+                document["env"][DATA_ENV] = data
+        try:
+            return keep_fitting(allow, SiteSettings.model_validate(document))
+        except pydantic.ValidationError:  # a later version has written settings unknown here
+            return None
+
+    def _describe_trial(self, consent: Consent, allow: Permissions) -> Trial | None:
+        wanted, report = consent.spec.check, consent.status.check
+        if wanted is not None and (report is None or report.id != wanted.id):
+            return Trial(state="Running", message="Waiting for the agent to begin.")
+        if report is None:
+            return None
+        is_known = self.checks.get(consent.name) == report.id and report.state != "Running"
+        entry = self.log.trials.get(consent.name) if self.log and is_known else None
+        if entry is not None and not _has_tried(entry, allow):
+            return Trial(state="Outdated", when=_describe_time(entry))
+        details = self._read_details(consent.name) if report.details and is_known else []
+        if report.details and not is_known and self.is_live:
+            details = ["The first record has not been read from the site's volume yet."]
+        rows = [text.partition(": ")[::2] for text in map(escape.line, report.findings)]
+        message = ": ".join(filter(None, (report.reason, report.message)))
+        return Trial(
+            # An agent that was killed cannot end its report.
+            state="Stopped" if report.state == "Running" and wanted is None else report.state,
+            when="" if entry is None else _describe_time(entry),
+            findings=[*rows, *findings.suggest_mapping(allow, report, details)],
+            message=escape.line(message[:1].upper() + message[1:]) if self.is_live else "",
+            quotes=details,
+        )
+
+    def _read_details(self, name: str) -> list[str]:
+        if not self.is_live or self.root is None:
+            return []
+        try:
+            with contextlib.suppress(FileNotFoundError):
+                text = files.details_file(RunDir(self.root), name).read_text("utf-8", "replace")
+                return [escape.line(line) for line in text.splitlines()]
+        except OSError as error:
+            return [f"The trial's output cannot be read: {error.strerror}."]
+        return ["The trial's output was deleted, as it is after a day. Try it again to see it."]
+
+
+def _quote(text: str) -> str:
+    """Long texts are cut, so that they push no answer off the screen; the exact terms have all."""
+    return json.dumps(truncate(escape.line(text), 300), ensure_ascii=False)
+
+
+def _has_tried(entry: Entry, allow: Permissions) -> bool:
+    """Whether a trial in the log ran this request's training and code. It may have had fewer
+    scripts, because those in its data folder do not count."""
+    scripts = entry["scripts"] if isinstance(entry.get("scripts"), dict) else {}
+    has_scripts = all((allow.scripts or {}).get(name) == one for name, one in scripts.items())
+    is_same = (entry.get("uid"), entry.get("image", "none")) == (allow.training, allow.image)
+    command, tried = [*allow.command, *allow.args], entry.get("command")
+    if isinstance(tried, list) and tried != command:
+        was = RecipeCommand.parse(allow.replace(command=list(map(str, tried)), args=[]))
+        now = RecipeCommand.parse(allow)
+        if was is None or now is None or was.without_answers() != now.without_answers():
+            return False
+    return is_same and has_scripts
+
+
+def _describe_time(entry: Entry) -> str:
+    data = f", with the data {entry['data']}" if "data" in entry else ""
+    return escape.line(f"Tried at {formats.format_time(entry)[:16]} UTC{data}.")
+
+
+def _hide_variables(spec: ConsentSpec) -> ConsentSpec:
+    """Hide the values of the site's own variables, such as passwords, as the audit log does."""
+    env = {name: value if name == DATA_ENV else "hidden" for name, value in spec.give.env.items()}
+    return spec.replace(give=spec.give.replace(env=env))

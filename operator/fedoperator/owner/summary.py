@@ -1,0 +1,207 @@
+"""What `fedtrain describe` shows at a site: the agent, and each training that has asked for it."""
+
+import shlex
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.common import escape
+from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_bytes, pluralize
+from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.own_site import Site
+from fedoperator.rounds.activity_text import format_progress
+from fedoperator.runtime import status_file
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.records.consent import changes, earlier, layout, request_text, roster_check
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.folder import ConsentFolder
+from fedoperator.sites.records.ledger import overview
+from fedoperator.sites.records.results import final_models
+from fedoperator.sites.records.results.history import History
+from fedoperator.sites.records.storage import LOG_FILE
+from fedoperator.verdicts import gain_text
+from fedtrain import contract
+
+_Fields = Iterator[tuple[str, str]]
+
+
+def summarize(site: Site) -> list[str]:
+    """A paragraph about the agent on a machine, and one for each consent."""
+    paragraphs = [list(_describe_consent(site, consent)) for consent in site.consents]
+    if site.folder is not None:
+        paragraphs.insert(0, list(_describe_agent(site, site.folder)))
+    lines = []
+    for fields in paragraphs:
+        lines += ["", *(escape.line(f"{label + ':':<13}{text}") for label, text in fields if text)]
+    return lines[1:]
+
+
+def to_json(site: Site) -> dict[str, Any]:
+    document: dict[str, Any] = {
+        "consents": [consent.to_object() for consent in site.consents],
+        "errors": site.errors,
+    }
+    if site.folder is not None:
+        document["running"] = site.folder.is_locked
+        document["results"] = [str(path) for path in final_models.list_results(site.folder.root)]
+    return document
+
+
+def _describe_agent(site: Site, folder: RunDir) -> _Fields:
+    state = "running" if folder.is_locked else "not running; `fedtrain site run` starts it"
+    yield "Agent", state
+    if (folder.root / LOG_FILE).exists():
+        yield "Log", str(folder.root / LOG_FILE)
+    for path in final_models.list_results(folder.root):
+        yield "Result", str(path)
+        yield from _describe_gains(path)
+    if not site.consents:
+        yield "Requests", "none so far"
+
+
+def _describe_gains(path: Path) -> _Fields:
+    try:
+        result = final_models.read_result(path)
+    except UsageError as error:
+        yield "Problem", str(error)
+        return
+    for name, own in result.figures.items():
+        if found := own.judge(result.criterion):
+            yield "Verdict", f"for {name}, {gain_text.describe(found)}"
+
+
+def _describe_consent(site: Site, consent: Consent) -> _Fields:
+    status, asked = consent.status, consent.status.asked
+    yield "Name", consent.name + ("" if asked is None else f" (training {asked.training})")
+    if consent.name in site.errors:
+        yield "Consent", f"invalid, so nothing runs: {site.errors[consent.name]}"
+        return
+    if asked is None:
+        yield "Consent", "the coordinator has not asked yet"
+        return
+    history = {} if site.folder is None else History(site.folder.root).entries
+    ended = history.get(asked.training)
+    phase = "" if ended is None else ended.phase
+    yield "Coordinator", (status.context.coordinator if status.context else None) or ""
+    if ended is not None and phase:
+        yield "Status", f"{phase} (round {ended.round})"
+    rounds = status.context.rounds if status.context else None
+    yield "Rounds", "" if rounds is None or phase else f"{rounds or 'none'} planned"
+    answer, is_allowed = describe_answer(consent)
+    yield "Consent", answer
+    if is_allowed:
+        on_cluster = site.folder is None
+        yield "Data", request_text.describe_data(consent, consent.spec, on_cluster=on_cluster)
+    if (shown := status.activity) is not None:
+        for task in shown.tasks:
+            what = f"{task.role} in round {task.round}, as of {shown.updated_at:%H:%M:%S %Z}"
+            yield "Running", f"{what}: {format_progress(task, shown.updated_at)}"
+    yield "Sent", describe_sent(consent)
+    yield "Ledger", _describe_ledger(site, consent)
+    failures = list(list_failures(site, consent))
+    yield from (("Failed", failure) for failure in failures)
+    is_waiting = status.state != "Refused" and not phase
+    blockers = list_blockers(consent) if is_waiting else []
+    if is_waiting and consent.spec.refuse != asked.training:
+        yield from _describe_changes(site, consent)
+        yield "Warning", "" if blockers else roster_check.describe_mismatch(consent) or ""
+    when = " (when the agent last ran)" if site.folder and not site.folder.is_locked else ""
+    yield from (("Blocked by", blocker + when) for blocker in blockers)
+    yield "Waiting for", (status.waiting or "") if is_waiting and is_allowed else ""
+    if site.folder is not None and phase == "Succeeded":
+        name = contract.training_folder(consent.name.partition(".")[0], asked.training)
+        if (path := site.folder.root / final_models.FOLDER / name).is_dir():
+            yield "Next step", f"fedtrain export {shlex.quote(str(path))} OUT"
+    elif is_waiting and (blockers or not is_allowed) and consent.spec.refuse != asked.training:
+        remedy = "fix the problem above, or run " if blockers else ""
+        yield "Next step", f"{remedy}fedtrain consent {consent.name} {site.flags}"
+    elif failures:
+        yield "Next step", f"fedtrain logs {consent.name} {site.flags} --failed"
+
+
+def describe_answer(consent: Consent) -> tuple[str, bool]:
+    """The owner's answer to the last training that has asked, and whether it allows any work. The
+    status may be older, because the agent updates it only while it has a task."""
+    allow, asked = consent.spec.allow, consent.status.asked
+    assert asked is not None
+    if consent.spec.refuse == asked.training:
+        return "refused", False
+    if allow is None or allow.training != asked.training:
+        return "waiting for your answer", False
+    if allow.until is None:
+        return "allowed", True
+    is_valid = datetime.now(UTC) < allow.until
+    return f"{'allowed until' if is_valid else 'expired on'} {allow.until:%Y-%m-%d}", is_valid
+
+
+def list_blockers(consent: Consent) -> list[str]:
+    """Why a training that the owner allows does not run, without what the status says about an
+    answer that the owner has replaced since."""
+    refusals = consent.status.refusals
+    answers = (
+        "the data owner has not answered",
+        "the data owner has refused",
+        "training:",
+        "until:",
+    )
+    is_stale = any(one.startswith(answers) for one in refusals)
+    return refusals if describe_answer(consent)[1] and not is_stale else []
+
+
+def describe_sent(consent: Consent) -> str:
+    """What has left for the last training that has asked."""
+    sent, asked = consent.status.sent, consent.status.asked
+    assert asked is not None
+    if not sent.updates or sent.training not in (None, asked.training):
+        return "nothing"
+    last = "" if sent.last is None else f", the last at {sent.last:%Y-%m-%d %H:%M %Z}"
+    return f"{pluralize(sent.updates, 'result')}, {format_bytes(sent.bytes)}{last}"
+
+
+def _describe_ledger(site: Site, consent: Consent) -> str:
+    name = consent.spec.give.ledger or DEFAULT_LEDGER
+    if site.folder is not None and (site.folder.root / "scratch").is_dir():
+        return overview.describe(site.folder).get(name, "")
+    spent = consent.status.ledgers.get(name)
+    return "" if spent is None else f"{spent} (as of the last task)"
+
+
+def list_failures(site: Site, consent: Consent) -> Iterator[str]:
+    """The failed tasks on a machine that the coordinator still lists."""
+    if site.folder is None or consent.status.asked is None:
+        return
+    for path in sorted(site.folder.children.glob(f"{consent.status.asked.training}.*")):
+        task = status_file.read(path.name, site.folder)
+        if task and task.problem and task.key.participant == consent.name.partition(".")[2]:
+            what = f"{task.key.role} in round {task.key.round}, attempt {task.key.attempt}"
+            yield f"{what}: {task.problem.reason}: {task.problem.message}"
+
+
+def _describe_changes(site: Site, consent: Consent) -> Iterator[tuple[str, str]]:
+    """Labeled lines about an open request. A consent that covers its request has none."""
+    allow, asked = consent.spec.allow, consent.status.asked
+    if asked is None:
+        return
+    is_renewal = allow is not None and allow.training == asked.training
+    if is_renewal and not consent.status.refusals:
+        return
+    out = None if site.folder is None else site.folder.root
+    found = changes.compare(consent, earlier.find(consent, _read_all(site)), out)
+    if found is None or (is_renewal and not found.items):
+        return
+    yield "Changes", found.headline
+    for change in found.items:
+        yield "Warning" if change.is_weaker else "Changed", f"{change.text} {change.note}".rstrip()
+        yield from (("Diff", line.lstrip()) for line in layout.format_diff(change.diff))
+
+
+def _read_all(site: Site) -> list[Consent]:
+    if site.folder is not None:
+        found = ConsentFolder(site.folder.root / "consents").read_all()
+    else:
+        assert site.server is not None
+        found = ClusterConsentStore(site.server).read_all()
+    return [consent for consent in found.values() if consent is not None]

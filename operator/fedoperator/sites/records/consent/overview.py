@@ -1,0 +1,74 @@
+"""Answers an owner's first questions about a request, for the terminal and the web page alike."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Self
+
+from fedoperator.api.consent import ConsentSpec, Permissions, RequestContext
+from fedoperator.common.formatting import join_names
+from fedoperator.sites.records.consent import layout, recipe_text
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand, find_person
+
+_CLAIM = "says the coordinator"
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """The answers, in sentences. `quote` sets off a text that the coordinator has chosen."""
+
+    consent: Consent
+    spec: ConsentSpec
+    allow: Permissions
+    context: RequestContext
+    quote: Callable[[str], str]
+
+    @classmethod
+    def of(
+        cls, consent: Consent, spec: ConsentSpec, quote: Callable[[str], str] = layout.quote
+    ) -> Self:
+        assert spec.allow is not None
+        return cls(consent, spec, spec.allow, consent.status.context or RequestContext(), quote)
+
+    def list_rows(self) -> Iterator[layout.Row]:
+        """The answers that the other rows of a request lack."""
+        yield "Contact", self.describe_contact()
+        yield "Purpose", self.describe_purpose()
+        yield "With", self.describe_members(100)
+        yield "You get", self.describe_result()
+
+    def describe_contact(self) -> str:
+        if not self.context.contact:
+            return "The coordinator has named no contact."
+        return f"{self.quote(self.context.contact)}, {_CLAIM}."
+
+    def describe_purpose(self) -> str:
+        if not self.context.purpose:
+            return "The coordinator has stated no purpose."
+        return f"{self.quote(self.context.purpose)}, {_CLAIM}."
+
+    def describe_members(self, most: int) -> str:
+        own, members = self.consent.name.partition(".")[2], self.context.members
+        if not members:
+            return "The coordinator has not said who else takes part."
+        others = [layout.quote(name) for name in members if name != own]
+        source = "according to the list of members (roster) that you have accepted"
+        names = join_names(others, most) or "Nobody else"
+        return f"{names}, {source if self.context.is_roster_read else _CLAIM}."
+
+    def describe_columns(self) -> str:
+        if (command := RecipeCommand.parse(self.allow)) is None:
+            return "The coordinator's program decides, and it can read all the data that you name."
+        columns = recipe_text.describe_columns(command, self.spec.give, self.quote)
+        if (person := find_person(self.spec)) and person.column:
+            columns += f", and {self.quote(person.column)} to tell people apart"
+        return f"It reads {columns}."
+
+    def describe_result(self) -> str:
+        if self.allow.only_evaluates:
+            return "No new model, because this only tests one on your data."
+        if self.context.shares_result is None:
+            return "The coordinator has not said whether you get the finished model."
+        if not self.context.shares_result:
+            return "Not the finished model, which the coordinator keeps."
+        return f"The finished model, like every site that contributes, {_CLAIM}."

@@ -1,0 +1,138 @@
+"""Says in a request what a recipe does, and which files, columns and labels it reads."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from fedoperator.api.consent import ConsentSpec, Permissions, SiteSettings
+from fedoperator.common.formatting import join_first, pluralize, truncate
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.layout import Row, quote, quote_all
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand, keep_fitting
+from fedtrain.contract import RECIPE_OPTIONS
+
+_MAX_LABELS = 12
+_MAX_LABEL_LENGTH = 60
+_SETTINGS = {
+    "shortenPrompts": "It leaves out the middle of a prompt that is too long.",
+    "maxNewTokens": "It generates answers of up to {} tokens for your test records, to score them.",
+    "maxTestRecords": "It evaluates at most {} of your records.",
+    "cachePrefix": "It computes the system prompt once in a step, which does not affect privacy.",
+}
+
+
+def list_labels(labels: Sequence[str]) -> str:
+    """The first labels, quoted."""
+    return join_first([_quote_label(label) for label in labels], _MAX_LABELS)
+
+
+def _quote_label(label: str) -> str:
+    return quote(truncate(label, _MAX_LABEL_LENGTH))
+
+
+def _list_entries(label_map: Mapping[str, str]) -> str:
+    entries = [f"{_quote_label(word)} as {_quote_label(to)}" for word, to in label_map.items()]
+    return join_first(entries, _MAX_LABELS)
+
+
+def abridge_command(allow: Permissions) -> list[str]:
+    """The command's words, without a recipe's labels, which can fill many screens."""
+    command = RecipeCommand.parse(allow)
+    if command is None or not command.read_labels():
+        return [*allow.command, *allow.args]
+    long = (RECIPE_OPTIONS["labels"].name, RECIPE_OPTIONS["labelMap"].name)
+    options = zip(command.options, command.arguments, strict=True)
+    words = [word for (name, _), word in options if name not in long]
+    return [*command.launcher, *words, *(f"{one}=..." for one in long if command.list_values(one))]
+
+
+def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> Iterator[Row]:
+    """What the recipe does under `spec`, unless its arguments could mean something else."""
+    allow = spec.allow
+    assert allow is not None
+    if (command := RecipeCommand.parse(allow)) is not None:
+        yield from _describe_task(command, allow, on_cluster)
+        if names := command.with_answers(spec.give).list_values(RECIPE_OPTIONS["encoding"].name):
+            yield "Encoding", quote(names[-1]) + (" (yours)" if spec.give.encoding else "")
+        yield "Columns", describe_columns(command, spec.give)
+        yield from _describe_labels(command, spec.give)
+    elif any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
+        unusual = "it is started in an unusual way, so only the command says what it reads"
+        yield "Recipe", f"{unusual} and who counts as one person"
+    yield from _describe_lost_mapping(consent.spec.give, keep_fitting(allow, consent.spec.give))
+
+
+def _describe_task(command: RecipeCommand, allow: Permissions, on_cluster: bool) -> Iterator[Row]:
+    what = "a LoRA adapter" if command.has_flag("--lora") else "all weights"
+    layers = command.list_values(RECIPE_OPTIONS["loraLayers"].name)
+    if layers and command.has_flag("--lora"):
+        what += f" on the top {quote(layers[-1])} of the model's layers"
+    if command.has_flag(RECIPE_OPTIONS["freezeBase"].name):
+        what = "only a small part that is added to an existing model"
+    # Any image can have a module of that name.
+    proviso = " if this image is genuine" if on_cluster else ""
+    if allow.only_evaluates:
+        yield "Recipe", f"fedtrain's own script{proviso}; it only measures a model on your files"
+    else:
+        yield "Recipe", f"fedtrain's own script{proviso}; it fine-tunes {what}"
+        yield "", f"It {command.info.purpose}."
+    given = dict(command.options)
+    for setting, sentence in _SETTINGS.items():
+        if (name := RECIPE_OPTIONS[setting].name) in given:
+            yield "", sentence.format(quote(given[name] or ""))
+    use = "to read" if allow.only_evaluates and command.list_values("--files") else "to train"
+    files = f"{quote_all(command.list_values('--files')) or 'none'} {use}"
+    if tests := command.list_values("--test-files"):
+        files += f"; {quote_all(tests)} to evaluate"
+    if shares := command.list_values("--hold-out"):
+        files += f"; a share of {quote(shares[-1])} is held out to evaluate"
+    yield "Files", files
+
+
+def describe_columns(
+    command: RecipeCommand, give: SiteSettings, quote_name: Callable[[str], str] = quote
+) -> str:
+    """The columns that a recipe reads, except the person's."""
+    info, pairs = command.info, command.with_answers(give).list_columns()
+    own = [] if give.columns is None else give.columns.list_pairs()
+    roles = {role for role, _ in pairs} - {"context"}
+    groups = [group for group in info.columns if roles <= set(group)]
+    parts = [
+        f"{quote_name(name)} as {quote(role)}{' (yours)' if (role, name) in own else ''}"
+        for role, name in pairs
+    ]
+    if len(groups) == 1:
+        unnamed = (role for role in groups[0] if role not in roles)
+        parts += [
+            f"{' or '.join(map(quote_name, info.list_names(role)))} as {role}" for role in unnamed
+        ]
+    elif groups:
+        names = (name for group in groups for role in group for name in info.list_names(role))
+        *others, last = info.usual_columns or dict.fromkeys(names)
+        parts.append(f"those that exist of {', '.join(others)} and {last}")
+    return ", ".join(parts)
+
+
+def _describe_labels(command: RecipeCommand, give: SiteSettings) -> Iterator[Row]:
+    if not (labels := command.read_labels()):
+        return
+    has_several = command.has_flag(RECIPE_OPTIONS["multiLabel"].name)
+    each = ", of which a record may have several" if has_several else ""
+    yield "Labels", f"{pluralize(len(labels), 'label')}{each}: {list_labels(labels)}"
+    if theirs := command.read_label_map():
+        yield "", f"The coordinator reads {_list_entries(theirs)}."
+    if give.label_map:
+        yield "", f"You read {_list_entries(give.label_map)}."
+    texts = (*labels, *theirs, *theirs.values())
+    if max(len(labels), len(theirs)) > _MAX_LABELS or max(map(len, texts)) > _MAX_LABEL_LENGTH:
+        yield "", "The full text is in the consent's status.asked.args."
+
+
+def _describe_lost_mapping(old: SiteSettings, new: SiteSettings) -> Iterator[Row]:
+    before, after = ([] if one.columns is None else one.columns.list_pairs() for one in (old, new))
+    lost = [f"{quote(name)} as {role}" for role, name in before if (role, name) not in after]
+    kept = new.label_map or {}
+    if entries := {word: to for word, to in (old.label_map or {}).items() if word not in kept}:
+        lost.append(_list_entries(entries))
+    if old.encoding and not new.encoding:
+        lost.append(f"encoding {old.encoding}")
+    if lost:
+        yield "Mapping", f"This request cannot use your {', '.join(lost)}, which would be removed."

@@ -1,0 +1,161 @@
+"""Finds the limit and the updates that a site's audit log has and its privacy ledgers lack."""
+
+import copy
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.common.formatting import join_first
+from fedoperator.sites.records.audit import decisions, ledger_changes, log, uploads
+from fedoperator.sites.records.ledger import location
+from fedoperator.sites.records.ledger.location import Location
+from fedtrain.contract.spending import PrivateTraining
+from fedtrain.privacy import gaps, ledger
+from fedtrain.privacy.ledger import Ledger, Limit
+
+_USUAL_DELTA = 1e-5
+"""Only a consent's entry has a delta, and a consent need not demand a budget."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """What one ledger lacks. `limit` is None unless the owner must set it again."""
+
+    limit: Limit | None
+    trainings: Sequence[str]
+    remedies: Sequence[str]
+
+    def describe(self) -> str:
+        lost = [f"your limit of epsilon {self.limit.epsilon:.15g}"] if self.limit else []
+        lost += [f"updates of {join_first(self.trainings, 3)}"] if self.trainings else []
+        return (
+            f"The ledger lacks {' and '.join(lost)}, which the audit log has. Work on its people's "
+            "data waits until you restore or repair it."
+        )
+
+    def summarize(self) -> str:
+        return f"{self.describe()} `fedtrain privacy show` prints the commands."
+
+
+@dataclass(slots=True)
+class _Logged:
+    """What the log says up to `mark`.
+
+    Args:
+        limits: The last limit of each ledger, also one of a part or from before the log began.
+        chosen: The last limit that was set for each ledger as a whole.
+        consents: The last consent, by the training's uid and the participant.
+        sent: The last update and its part, by the ledger, the training's uid and the participant.
+    """
+
+    mark: log.Mark = log.START
+    limits: dict[str, Limit] = field(default_factory=dict)
+    chosen: dict[str, Limit] = field(default_factory=dict)
+    consents: dict[tuple[str, str], log.Entry] = field(default_factory=dict)
+    sent: dict[tuple[str, str, str], tuple[PrivateTraining, str]] = field(default_factory=dict)
+
+    def add(self, entry: log.Entry) -> None:
+        event, who = entry["event"], (str(entry.get("uid")), str(entry.get("participant")))
+        try:
+            if event in (ledger_changes.LIMIT_SET, ledger_changes.MOVED):
+                name = str(entry["ledger"])
+                self.limits[name] = Limit(epsilon=entry["epsilon"], delta=entry["delta"])
+                if event == ledger_changes.LIMIT_SET and "part" not in entry:
+                    self.chosen[name] = self.limits[name]
+            elif event in (decisions.GIVEN, decisions.CHANGED):
+                self.consents[who] = entry
+            elif event == uploads.EVENT and uploads.has_budget(entry):
+                self._add_result(entry, *who)
+        except (KeyError, TypeError, ValueError, AttributeError):
+            return  # no agent wrote this entry, and `site log --verify` reports a changed one
+
+    def _add_result(self, entry: log.Entry, uid: str, participant: str) -> None:
+        consent = self.consents.get((uid, participant), {})
+        give, budget = consent.get("give", {}), consent.get("allow", {}).get("budget", {})
+        name, claim = str(give.get("ledger", DEFAULT_LEDGER)), give.get("scratch")
+        is_shared = entry.get("noise") == "shared"
+        # Under an agent before 0.3.0, or without a limit, a pod may have charged only its claim.
+        is_at_site = claim is None or ("budget" in entry and (is_shared or name in self.limits))
+        epsilon = entry.get("budget", budget.get("epsilon"))
+        if uploads.classify(entry) is uploads.Kind.UPDATE and is_at_site and epsilon is not None:
+            training = PrivateTraining(
+                name=entry["training"],
+                uid=uid,
+                epsilon=epsilon,
+                delta=budget.get("delta", _USUAL_DELTA),
+                shares_noise=is_shared,
+                accepted={participant: (entry["round"], entry["attempt"])},
+            )
+            training.check()
+            part = participant if claim is None else str(claim["claimName"])
+            self.sent[name, uid, participant] = training, part
+
+
+_last_read = [_Logged()]
+"""The agent asks at every poll, so only new entries are read. A mark identifies the log too."""
+
+
+def find_losses(root: Path, ledgers: Mapping[str, Ledger] | None = None) -> dict[str, Loss]:
+    """The loss of each ledger that has one, by its name. Raises LedgerError and OSError.
+
+    ledgers: all of the site's. Only the agent can pass them, since it sends nothing in between.
+    """
+    logged = _read_log(root)
+    names = sorted(logged.limits.keys() | {name for name, _, _ in logged.sent})
+    if ledgers is None:
+        ledgers = {
+            one.name: ledger.read(one.folder) for one in location.list_ledgers(root) if names
+        }
+    parts = [part for known in ledgers.values() for part in known.site]
+    losses = {}
+    for name in names:
+        known = ledgers.get(name) or Ledger(folder=Location(root, name).folder)
+        if (loss := _compare(logged, name, known, parts)).remedies:
+            losses[name] = loss
+    return losses
+
+
+def find_chosen_limit(entries: Iterable[log.Entry], name: str) -> Limit | None:
+    """The last limit that was set for the ledger `name` as a whole."""
+    logged = _Logged()
+    for entry in entries:
+        logged.add(entry)
+    return logged.chosen.get(name)
+
+
+def _compare(logged: _Logged, name: str, known: Ledger, parts: Sequence[Ledger]) -> Loss:
+    limit = logged.chosen.get(name) or logged.limits.get(name)
+    # A backup may have an earlier, higher limit.
+    if any(one <= logged.chosen.get(name, one) for one in known.owner_limits):
+        limit = None
+    trainings, remedies = set(), []
+    for (where, uid, participant), (training, own) in logged.sent.items():
+        if where == name:
+            partners = {part for key, (_, part) in logged.sent.items() if key[1] == uid} - {own}
+            candidates = [part for part in parts if part.folder.name not in partners]
+            for remedy in gaps.explain([training], participant, known, candidates, limit):
+                trainings.add(training.name)
+                remedies.append(remedy)
+    if limit is not None and (advice := gaps.advise_limit(known, limit)) not in "".join(remedies):
+        remedies.insert(0, f"restore the ledger, or {advice}")
+    return Loss(limit, sorted(trainings), remedies)
+
+
+def _read_log(root: Path) -> _Logged:
+    logged = _last_read[0]
+    if logged.mark != log.START and log.has_entry(root, mark := logged.mark):
+        if new := list(itertools.takewhile(lambda one: one[0] != mark, log.read_backwards(root))):
+            logged = copy.deepcopy(logged)  # another thread may be reading it
+            logged.mark = new[0][0]
+            for _, added in reversed(new):
+                logged.add(added)
+    else:
+        logged = _Logged()
+        for line in log.read_lines(root):
+            if (entry := log.parse(line)) is not None:
+                logged.add(entry)
+                logged.mark = log.Mark(entry["number"], log.hash_line(line))
+    _last_read[0] = logged
+    return logged

@@ -1,0 +1,1 @@
+"""What a site keeps of the trainings that have ended."""

@@ -1,0 +1,160 @@
+"""Turns what a trial has measured into the lines of its report, each as `Topic: text`."""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from fedoperator.api.consent import CheckReport, Permissions, Person
+from fedoperator.common.formatting import format_bytes, format_duration, pluralize
+from fedoperator.sites.records.consent.layout import Row, quote
+from fedoperator.sites.records.consent.recipe_command import RecipeCommand
+from fedoperator.sites.records.trial.files import Notes
+
+RECORD_TOPICS = ("People", "Skipped", "Warning")
+"""The topics of `describe_records`."""
+
+MIN_PEOPLE = 100
+"""The fewest people with which the SDK trains under a privacy budget with local noise."""
+
+# A recipe indents what it quotes from a record.
+_PEOPLE = re.compile(r"(?!\s).*?\b(\d{1,15}) records? of (\d{1,15}) (?:people|person)\b")
+_SKIPPED = re.compile(r"(?!\s).*?\bskipped (\d{1,15})\b")
+_SENTENCES = re.compile(r"warning: (\d{1,15}) sentences count as different people")
+_DOCUMENTS = re.compile(r"(\d{1,15}) documents count as different people")
+_UNUSED_ID = re.compile(r"warning: \".*\" looks like a person's ID")
+_UNKNOWN_LABELS = re.compile(r"(?!\s).*?\bunknown (?:label|tag)", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LineSpeed:
+    """Bytes per second over one connection, or None if `error` prevented the measurement."""
+
+    up: float | None = None
+    down: float | None = None
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskNeed:
+    """The bytes that a training needs in the agent's folder, as far as they are known, and the
+    bytes that are `free` without the trial's own files. `base` counts until it is downloaded."""
+
+    free: int
+    base: int = 0
+    model: int = 0
+    update: int = 0
+    scratch: int = 0
+
+    @property
+    def total(self) -> int:
+        # The agent keeps a global model until it has verified the next one.
+        return self.base + 2 * self.model + self.update + self.scratch
+
+    def describe(self) -> str:
+        parts = {
+            "the base model": self.base,
+            "two models": 2 * self.model,
+            "an update": self.update,
+            "scratch": self.scratch,
+        }
+        free, needs = format_bytes(self.free), [name for name, size in parts.items() if size]
+        if not needs:
+            return f"{free} free"
+        what = " and ".join(filter(None, [", ".join(needs[:-1]), needs[-1]]))
+        return f"{free} free, {format_bytes(self.total)} needed for {what}"
+
+
+def describe_task(notes: Notes, seconds: float, *, has_finished: bool) -> Iterator[str]:
+    """The speed and memory of a task that ran for `seconds`."""
+    what = "the task took" if has_finished else "stopped at the time limit after"
+    parts = [f"{what} {format_duration(seconds)}"]
+    if notes.steps:
+        parts.append(pluralize(notes.steps, "step"))
+    if notes.step_seconds is not None:
+        each = notes.step_seconds
+        parts.append(f"{f'{1000 * each:.3g} ms' if each < 1 else format_duration(each)} per step")
+    elif not notes.steps:
+        parts.append("and the script reported no steps")
+    yield f"Time: {', '.join(parts)}"
+    if notes.memory is None:
+        yield "Memory: not measured, because the image has an older version of fedtrain"
+    else:
+        gpu = f", and {format_bytes(notes.gpu_memory)} on its GPU" if notes.gpu_memory else ""
+        yield f"Memory: {format_bytes(notes.memory)} at the peak of one process{gpu}"
+
+
+def describe_records(
+    notes: Sequence[str], person: Person | None, *, private: bool, shares_noise: bool = False
+) -> list[str]:
+    """The counts of records and people in a recipe's notes on the data, and what they suggest.
+    Only numbers are taken from the notes, because findings are stored in the consent."""
+    counts = next(filter(None, map(_PEOPLE.match, notes)), None)
+    skipped = next((int(found[1]) for found in map(_SKIPPED.match, notes) if found), 0)
+    sentences = sum(int(found[1]) for found in map(_SENTENCES.match, notes) if found)
+    documents = sum(int(found[1]) for found in map(_DOCUMENTS.match, notes) if found)
+    lines = []
+    if counts is not None:
+        records, people = int(counts[1]), int(counts[2])
+        whose = "1 person" if people == 1 else f"{people} people"
+        column = person and person.column and quote(person.column)
+        how = f", by the column {column}" if column else ""
+        lines.append(f"People: {pluralize(records, 'record')} of {whose}{how}")
+        if private and not shares_noise and people < MIN_PEOPLE:
+            lines.append(
+                f"Warning: A privacy budget needs at least {MIN_PEOPLE} people, and more to be "
+                "safe, because the training counts them with noise. If your data has more, check "
+                "--data and --person-column; otherwise this site cannot take part."
+            )
+        elif private and any(map(_UNUSED_ID.match, notes)):
+            lines.append(
+                "Warning: A column or comment looks like a person's ID, but is not used, so one "
+                "person may count as several. The check's details name it; if it is an ID, pass "
+                "that name to --person-column."
+            )
+        elif private and sentences:
+            lines.append(
+                f"Warning: At least {sentences} sentences count as different people. If anybody "
+                "has two, put -DOCSTART- above each person's sentences, or use --person-column."
+            )
+        elif private and documents:
+            lines.append(
+                f"Warning: At least {documents} documents count as different people. If anybody "
+                "has two, name the column or comment that identifies them with --person-column."
+            )
+        elif private and records == people:
+            lines.append(
+                "Warning: Every record counts as a different person. If anybody has two records, "
+                "name the column that identifies them with --person-column."
+            )
+    elif private and notes:
+        lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")
+    if skipped:
+        lines.append(f"Skipped: {pluralize(skipped, 'record')} that the recipe cannot use")
+    if any(note.startswith("warning: recipe.data.") for note in notes):
+        lines.append(
+            "Warning: The model may not get your records as you mean them. Read the warnings in "
+            "the check's details."
+        )
+    return lines
+
+
+def suggest_mapping(allow: Permissions, report: CheckReport, details: Sequence[str]) -> list[Row]:
+    """The options that help if a recipe has missed a column, or has found labels that it lacks."""
+    if (command := RecipeCommand.parse(allow)) is None:
+        return []
+    if report.reason == "ColumnMissing":
+        roles = command.info.describe_columns()
+        return [("To do", f"Name your columns with --column ROLE=NAME. The roles are {roles}.")]
+    if command.read_labels() and any(map(_UNKNOWN_LABELS.match, [*details, report.message or ""])):
+        advice = "If an unknown label is your word for one of the recipe's, add"
+        return [("To do", f"{advice} --map-label WORD=LABEL.")]
+    return []
+
+
+def describe_line(speed: LineSpeed, update: int) -> str:
+    """The line's speed, and how long an update of `update` bytes would take, if that is known."""
+    if speed.up is None or speed.down is None:
+        return f"Line: not measured; the gateway may be offline or older: {speed.error}"
+    rates = f"{format_bytes(int(speed.up))}/s up, {format_bytes(int(speed.down))}/s down"
+    each = f", about {format_duration(update / speed.up)} to send an update" if update else ""
+    return f"Line: {rates}{each}"
