@@ -2020,7 +2020,7 @@ spec:
                 - training
                 type: object
               state:
-                description: 'Asked: the site does not start the requested work yet, and `refusals`
+                description: 'Asked: the site does not start the requested work yet, and `blockers`
                   says why. Allowed: the consent covers the request. Refused: the owner refuses the
                   training. Over: the consent has ended.'
                 enum:
@@ -2029,9 +2029,81 @@ spec:
                 - Refused
                 - Over
                 type: string
+              blockers:
+                description: Why the site does not start the work, such as each field that the consent
+                  does not cover.
+                items:
+                  description: One reason why the site does not start the requested work.
+                  properties:
+                    reason:
+                      description: The cause as one CamelCase word, such as Unanswered or NoBudget.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    message:
+                      description: The cause in words. The coordinator sees only the message of the
+                        first blocker.
+                      maxLength: 2048
+                      title: text
+                      type: string
+                    remedy:
+                      maxLength: 2048
+                      title: text
+                      type: string
+                      description: What the owner can do about it.
+                    details:
+                      description: Further facts for the owner, such as the names of changed scripts.
+                      items:
+                        maxLength: 2048
+                        title: text
+                        type: string
+                      maxItems: 64
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    missing:
+                      description: An earlier training that the privacy ledger lacks, with the values
+                        that `fedtrain privacy charge` needs.
+                      properties:
+                        name:
+                          description: Name of the training.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        uid:
+                          description: UID of the training.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        participant:
+                          description: The site's name in the training.
+                          maxLength: 253
+                          title: text
+                          type: string
+                        epsilon:
+                          description: Epsilon of its privacy budget.
+                          type: number
+                        delta:
+                          description: Delta of its privacy budget.
+                          type: number
+                        sharesNoise:
+                          description: Whether it had shared noise.
+                          type: boolean
+                      required:
+                      - name
+                      - uid
+                      - participant
+                      - epsilon
+                      - delta
+                      type: object
+                  required:
+                  - reason
+                  - message
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
               refusals:
-                description: 'Why the site does not start the work: one message for each field that
-                  is not covered.'
+                description: The texts of `blockers`, as a list of lines.
                 items:
                   maxLength: 2048
                   title: text

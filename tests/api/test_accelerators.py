@@ -8,13 +8,13 @@ from fedoperator.api import API_VERSION, rank_warnings
 from fedoperator.api.trainer import Trainer, count_gpus, processes_per_node
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.records.consent.coverage import find_violations
 from fedtrain import contract
 from fedtrain.contract import Role
 from tests.support.api.mistakes.recipes import with_recipe
 from tests.support.api.mistakes.sites import with_a_site
 from tests.support.resources.rendering import job_of, pod_of, training_of, workloads
 from tests.support.rounds.simulator import a_cluster, a_spec, a_training
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
 WITH_EFA = {"nvidia.com/gpu": 1, "vpc.amazonaws.com/efa": 4}
@@ -105,11 +105,11 @@ def test_an_older_consent_still_covers_an_older_coordinators_offer(
     most = {"nodes": 2, "resources": limits, "processesPerNode": consented if is_named else None}
     consent = a_consent(offer, most=most)
     assert processes_per_node(offer.trainer) == run
-    assert find_violations(consent, offer, NOW) == []
+    assert list_uncovered(consent, offer, NOW) == []
     named = an_offer(resources={"limits": limits}, processesPerNode=consented)
-    assert find_violations(consent, named, NOW) == []
+    assert list_uncovered(consent, named, NOW) == []
     more = an_offer(resources={"limits": limits}, processesPerNode=9)
-    assert "processesPerNode" in find_violations(consent, more, NOW)[0]
+    assert "processesPerNode" in list_uncovered(consent, more, NOW)[0]
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.audit import log, sentences
+from fedoperator.sites.records.consent.blockers import list_lines
 from fedtrain.aggregation.storage.earlier_model import copy_model
 from fedtrain.contract import ContinueTask, describe_budget
 from fedtrain.contract.spending import PrivateTraining
@@ -81,7 +82,7 @@ class Model:
         work = offer(budget=BUDGET, participant=participant, model=self.exchange.model)
         shutil.copytree(self.folder, storage.model_folder(site.folder, work), dirs_exist_ok=True)
         site.end_tasks()
-        return "; ".join(privacy_ledgers.check_start(site.folder, work, site.given))
+        return "; ".join(list_lines(privacy_ledgers.check_start(site.folder, work, site.given)))
 
 
 @pytest.fixture

@@ -14,11 +14,17 @@ from fedoperator.sites.agent.consent import cluster_store
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.steps import Action, TaskState, next_step
 from fedoperator.sites.records.consent import coverage, prompt, specs
+from fedoperator.sites.records.consent.blockers import list_lines
 from fedtrain.contract import Role
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from fedtrain.privacy import accounting, shares
 from tests.support.docs import ROOT
+from tests.support.sites.blocker_lines import (
+    list_uncovered,
+    why_no_consent,
+    why_not_ready,
+)
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
 pytestmark = pytest.mark.promise
@@ -45,7 +51,7 @@ def test_a_consent_covers_every_round_of_what_it_was_asked():
     consent = a_consent(a_shared_offer())
     assert consent.spec.allow.shared_noise.to_dict() == {"sampleRate": 0.25, "rounds": 60}
     for task in ({}, {"round": 60}, {"role": Role.EVALUATE, "sealing": None}):
-        assert coverage.find_violations(consent, a_shared_offer(**task), NOW) == []
+        assert list_uncovered(consent, a_shared_offer(**task), NOW) == []
 
 
 @pytest.mark.parametrize(
@@ -61,7 +67,7 @@ def test_a_consent_covers_every_round_of_what_it_was_asked():
     ],
 )
 def test_a_change_asks_again(task, field):
-    found = coverage.find_violations(a_consent(a_shared_offer()), a_shared_offer(**task), NOW)
+    found = list_uncovered(a_consent(a_shared_offer()), a_shared_offer(**task), NOW)
     assert [message.partition(":")[0] for message in found] == [field]
 
 
@@ -69,21 +75,21 @@ def test_a_change_asks_again(task, field):
 def test_a_consent_without_shared_noise_never_covers_it(allow):
     consent = a_consent(a_shared_offer(shared_noise=None), **allow)
     assert "sharedNoise" not in consent.to_object()["spec"]["allow"]
-    (found,) = coverage.find_violations(consent, a_shared_offer(), NOW)
+    (found,) = list_uncovered(consent, a_shared_offer(), NOW)
     assert found.startswith("sharedNoise: ")
 
 
 @pytest.mark.parametrize("field", ["budget", "roster"])
 def test_a_consent_to_shared_noise_covers_nothing_without_a_budget_or_roster(field):
     consent = a_consent(a_shared_offer(), **{field: None})
-    (found,) = coverage.find_violations(consent, a_shared_offer(), NOW)
+    (found,) = list_uncovered(consent, a_shared_offer(), NOW)
     assert found.startswith(f"{field}: ")
 
 
 def test_a_released_consent_does_not_cover_it():
     consent = FileConsentStore(RELEASED).read("column.north")
     budget = consent.spec.allow.budget.to_dict() | {"rounds": 60}
-    found = coverage.find_violations(consent, a_shared_offer(budget=budget), NOW)
+    found = list_uncovered(consent, a_shared_offer(budget=budget), NOW)
     assert any(message.startswith("sharedNoise: ") for message in found)
 
 
@@ -205,8 +211,8 @@ def test_the_agent_starts_nothing_and_tells_both_sides_why(tmp_path, case):
     terms, task, says = (REFUSED | NEEDS_ROSTER)[case]
     store = FileConsentStore(tmp_path / "consents", allow_all=True, roster=ROSTER, terms=terms)
     decision = store.check(offer := a_shared_offer(**task), NOW)
-    assert decision.violations == []
-    step = next_step(TaskState(offered=OfferedTask(offer=offer), unmet=decision.unmet))
+    assert why_no_consent(decision) == []
+    step = next_step(TaskState(offered=OfferedTask(offer=offer), blockers=decision.blockers))
     assert (step.action, step.progress.reason) == (Action.WAIT, "SiteNotReady")
     assert says in step.progress.message
     assert says in store.read(NAME).status.refusals[0]
@@ -216,11 +222,11 @@ def test_the_agent_starts_nothing_and_tells_both_sides_why(tmp_path, case):
 def test_an_agent_on_a_cluster_refuses_what_the_task_itself_shows(case, tmp_path):
     _, task, says = REFUSED[case]
     store = cluster_store.ClusterConsentStore(None, RunDir(tmp_path))
-    assert says in store.list_unmet(a_shared_offer(**task), ConsentSpec().give)[0]
+    assert says in list_lines(store.check_site(a_shared_offer(**task), ConsentSpec().give))[0]
 
 
 @pytest.mark.parametrize("task", [{}, {"round": 60}, {"role": Role.EVALUATE, "sealing": None}])
 def test_the_agent_starts_a_task_that_fits_the_roster(tmp_path, task):
     store = FileConsentStore(tmp_path / "consents", allow_all=True, roster=ROSTER, terms=TERMS)
     decision = store.check(a_shared_offer(**task), NOW)
-    assert (decision.violations, decision.unmet) == ([], [])
+    assert (why_no_consent(decision), why_not_ready(decision)) == ([], [])

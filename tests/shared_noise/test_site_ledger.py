@@ -16,6 +16,7 @@ from fedoperator.sites.agent import audit_recorder, privacy_ledgers
 from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.records import storage
+from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.ledger import overview, spending
 from fedtrain.contract import IDENTITY_ENV, RECEIPT_FILE, UPDATE_FILE, Receipt
 from fedtrain.errors import DataError
@@ -61,7 +62,9 @@ class SharedSite(LedgerSite):
         return work
 
     def unmet(self, **changes):
-        return privacy_ledgers.check_start(self.folder, self.offer(**changes), self.given)
+        return list_lines(
+            privacy_ledgers.check_start(self.folder, self.offer(**changes), self.given)
+        )
 
     @property
     def updates(self):

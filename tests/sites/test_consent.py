@@ -12,8 +12,9 @@ from fedoperator.api.site import SENT_TRAINER_FIELDS
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.protocol.offers import InvalidOffer, Offer, Progress
 from fedoperator.sites.records.consent import coverage as consents
-from fedoperator.sites.records.consent.coverage import Consent, build_request, find_violations
+from fedoperator.sites.records.consent.coverage import Consent, build_request
 from fedtrain.contract import Exit, ParticipantTask, Role
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
 
 pytestmark = pytest.mark.promise
@@ -21,8 +22,8 @@ pytestmark = pytest.mark.promise
 
 def test_a_request_is_covered_by_a_consent_with_the_same_fields() -> None:
     offer = an_offer()
-    assert find_violations(a_consent(offer), offer, NOW) == []
-    assert find_violations(a_consent(offer), Offer.from_document(offer.to_document()), NOW) == []
+    assert list_uncovered(a_consent(offer), offer, NOW) == []
+    assert list_uncovered(a_consent(offer), Offer.from_document(offer.to_document()), NOW) == []
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,7 @@ def test_a_request_is_covered_by_a_consent_with_the_same_fields() -> None:
     ],
 )
 def test_later_rounds_of_the_same_training_are_covered(task: dict[str, Any]) -> None:
-    assert find_violations(a_consent(), an_offer(task), NOW) == []
+    assert list_uncovered(a_consent(), an_offer(task), NOW) == []
 
 
 @pytest.mark.parametrize(
@@ -57,13 +58,13 @@ def test_later_rounds_of_the_same_training_are_covered(task: dict[str, Any]) -> 
     ],
 )
 def test_one_changed_field_is_refused_with_one_message(offer: Offer, beginning: str) -> None:
-    (sentence,) = find_violations(a_consent(), offer, NOW)
+    (sentence,) = list_uncovered(a_consent(), offer, NOW)
     assert sentence.startswith(beginning)
 
 
 def test_each_variable_that_differs_has_its_message() -> None:
     offer = an_offer(env=[{"name": "SPLIT", "value": "iid"}, {"name": "LD_PRELOAD", "value": "x"}])
-    assert find_violations(a_consent(), offer, NOW) == [
+    assert list_uncovered(a_consent(), offer, NOW) == [
         'env.LD_PRELOAD: the request has "x", but the consent allows nothing',
         'env.SPLIT: the request has "iid", but the consent allows "shards"',
     ]
@@ -71,10 +72,10 @@ def test_each_variable_that_differs_has_its_message() -> None:
 
 def test_a_role_that_the_owner_removed_is_refused() -> None:
     narrow = a_consent(roles=["Train", "Evaluate"])
-    assert find_violations(narrow, an_offer(), NOW) == []
+    assert list_uncovered(narrow, an_offer(), NOW) == []
     offer = an_offer({"role": Role.PERSONALIZE})
     expected = "roles: the request is for Personalize, not Train or Evaluate"
-    assert find_violations(narrow, offer, NOW) == [expected]
+    assert list_uncovered(narrow, offer, NOW) == [expected]
 
 
 def test_a_training_must_keep_the_privacy_budget_of_the_consent() -> None:
@@ -82,31 +83,31 @@ def test_a_training_must_keep_the_privacy_budget_of_the_consent() -> None:
     private = a_consent(an_offer({"budget": budget}))
     assert private.spec.allow.budget.to_dict() == {"epsilon": 3.0, "delta": 1e-5}
     for fitting in ({}, {"epsilon": 2, "rounds": 90}):
-        assert find_violations(private, an_offer({"budget": budget | fitting}), NOW) == []
+        assert list_uncovered(private, an_offer({"budget": budget | fitting}), NOW) == []
     larger = an_offer({"budget": budget | {"epsilon": 8, "delta": 1e-4}})
-    assert find_violations(private, larger, NOW) == [
+    assert list_uncovered(private, larger, NOW) == [
         "budget.epsilon: the request has 8, but the consent allows 3",
         "budget.delta: the request has 0.0001, but the consent allows 1e-05",
     ]
-    (sentence,) = find_violations(private, an_offer(), NOW)
+    (sentence,) = list_uncovered(private, an_offer(), NOW)
     assert sentence.startswith("budget: the request has none, but the consent allows")
-    assert find_violations(a_consent(), an_offer({"budget": budget}), NOW) == []
+    assert list_uncovered(a_consent(), an_offer({"budget": budget}), NOW) == []
 
 
 def test_a_training_must_keep_the_roster_of_the_consent() -> None:
     signed = a_consent(an_offer({"roster": "9" * 32}))
-    assert find_violations(signed, an_offer({"roster": "9" * 32}), NOW) == []
+    assert list_uncovered(signed, an_offer({"roster": "9" * 32}), NOW) == []
     for other, shown in (("7" * 32, f'"{"7" * 32}"'), (None, "nothing")):
         expected = f'roster: the request has {shown}, but the consent allows "{"9" * 32}"'
-        assert find_violations(signed, an_offer({"roster": other}), NOW) == [expected]
-    assert find_violations(a_consent(), an_offer({"roster": "9" * 32}), NOW) == []
+        assert list_uncovered(signed, an_offer({"roster": other}), NOW) == [expected]
+    assert list_uncovered(a_consent(), an_offer({"roster": "9" * 32}), NOW) == []
 
 
 def test_only_tensors_that_the_consent_includes_may_leave() -> None:
     narrow = a_consent(tensors={"include": ["lora.*", "norm.*"]})
-    assert find_violations(narrow, an_offer({"include": ("lora.*",)}), NOW) == []
+    assert list_uncovered(narrow, an_offer({"include": ("lora.*",)}), NOW) == []
     for include in ((), ("lora.*", "*.weight")):
-        (sentence,) = find_violations(narrow, an_offer({"include": include}), NOW)
+        (sentence,) = list_uncovered(narrow, an_offer({"include": include}), NOW)
         assert sentence.startswith("tensors.include: the consent does not name")
 
 
@@ -126,12 +127,12 @@ def test_only_tensors_that_the_consent_includes_may_leave() -> None:
 )
 def test_resources_are_compared_as_quantities(limits: dict[str, Any], expected: list[str]) -> None:
     offer = an_offer(resources={"limits": limits}, processesPerNode=1)
-    assert find_violations(a_consent(), offer, NOW) == expected
+    assert list_uncovered(a_consent(), offer, NOW) == expected
 
 
 def test_more_gpus_are_also_more_processes() -> None:
     offer = an_offer(resources={"limits": {"nvidia.com/gpu": 8, "memory": "1Gi"}})
-    assert find_violations(a_consent(), offer, NOW) == [
+    assert list_uncovered(a_consent(), offer, NOW) == [
         "processesPerNode: the request has 8, but the consent allows 4",
         "resources.nvidia.com/gpu: the request has 8, but the consent allows 4",
     ]
@@ -139,18 +140,18 @@ def test_more_gpus_are_also_more_processes() -> None:
 
 def test_a_consent_ends_at_its_time() -> None:
     ending = a_consent(until="2026-12-20")
-    assert find_violations(ending, an_offer(), NOW - timedelta(microseconds=1)) == []
-    sentences = find_violations(ending, an_offer(), NOW)
+    assert list_uncovered(ending, an_offer(), NOW - timedelta(microseconds=1)) == []
+    sentences = list_uncovered(ending, an_offer(), NOW)
     assert sentences == ["until: the consent expired at 2026-12-20 00:00 UTC"]
 
 
 def test_without_an_answer_or_after_a_refusal_no_work_starts() -> None:
     empty = Consent(name="digits.hospital-a")
-    (sentence,) = find_violations(empty, an_offer(), NOW)
+    (sentence,) = list_uncovered(empty, an_offer(), NOW)
     assert "has not answered" in sentence
     refused = replace(empty, spec=ConsentSpec(refuse="4f0c1d2e-0000"))
-    assert find_violations(refused, an_offer(), NOW) == ["the data owner has refused this training"]
-    (sentence,) = find_violations(refused, an_offer({"uid": "5f0c1d2e-0000"}), NOW)
+    assert list_uncovered(refused, an_offer(), NOW) == ["the data owner has refused this training"]
+    (sentence,) = list_uncovered(refused, an_offer({"uid": "5f0c1d2e-0000"}), NOW)
     assert "has not answered" in sentence
 
 
@@ -166,7 +167,7 @@ def test_somebody_has_decided_about_every_field_of_an_offer() -> None:
 
 def test_a_field_without_a_rule_is_refused(monkeypatch) -> None:
     monkeypatch.setattr(consents, "UNCHECKED_FIELDS", consents.UNCHECKED_FIELDS - {"task.seed"})
-    (sentence,) = find_violations(a_consent(), an_offer(), NOW)
+    (sentence,) = list_uncovered(a_consent(), an_offer(), NOW)
     assert sentence == "task.seed: a consent cannot allow this field"
 
 
@@ -174,7 +175,7 @@ def test_fields_that_the_site_decides_about_are_refused() -> None:
     for name in set(TrainerFields.model_fields) - set(SENT_TRAINER_FIELDS):
         trainer = an_offer().trainer.model_copy(update={name: "given"})
         offer = replace(an_offer(), trainer=trainer)
-        assert find_violations(a_consent(), offer, NOW) == [
+        assert list_uncovered(a_consent(), offer, NOW) == [
             f"trainer.{name}: a consent cannot allow this field"
         ]
 
@@ -184,7 +185,7 @@ def test_an_image_without_a_digest_cannot_be_allowed() -> None:
     with pytest.raises(InvalidOffer) as refused:
         build_request(offer)
     assert str(refused.value).startswith('image: "digits:latest" is not an image with a digest')
-    assert find_violations(a_consent(), offer, NOW) == [str(refused.value)]
+    assert list_uncovered(a_consent(), offer, NOW) == [str(refused.value)]
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.workloads import build_process_workload
 from fedoperator.sites.records.audit import decisions
 from fedoperator.sites.records.consent.recipe_command import find_person
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.offers import NOW
 
 pytestmark = pytest.mark.promise
@@ -44,7 +45,7 @@ def test_it_covers_the_same_tasks_with_the_same_totals(tmp_path, commit, trainin
     before = consents.read(name).spec
 
     decision = consents.check(offer, NOW)
-    assert (list(decision.violations), list(decision.unmet)) == ([], [])
+    assert (list(why_no_consent(decision)), list(why_not_ready(decision))) == ([], [])
     spec, sent = consents.read(name).spec, consents.read(name).status.sent
     assert spec == before
     assert (sent.updates, sent.bytes, sent.last) == (2, 1234, NOW)
@@ -54,7 +55,7 @@ def test_it_covers_the_same_tasks_with_the_same_totals(tmp_path, commit, trainin
 
     args = [*offer.trainer.args, "--column=patient=visit_id"]
     other = consents.check(replace(offer, trainer=offer.trainer.replace(args=args)), NOW)
-    assert [violation.partition(":")[0] for violation in other.violations] == ["args"]
+    assert [violation.partition(":")[0] for violation in why_no_consent(other)] == ["args"]
 
 
 @pytest.mark.parametrize(

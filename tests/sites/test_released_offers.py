@@ -11,9 +11,10 @@ import pytest
 
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.records.consent.coverage import Consent, consent_name, find_violations
+from fedoperator.sites.records.consent.coverage import Consent, consent_name
 from tests.support.releases import LATEST, unpack_release
 from tests.support.sites import example_work
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.offers import NOW
 
 pytestmark = pytest.mark.processes
@@ -35,4 +36,4 @@ def test_released_manifests_give_the_same_work_and_their_consents_cover_it(tmp_p
     for entry in trained:
         offer, spec = Offer.from_document(entry["offer"]), entry["consent"]
         consent = Consent(name=consent_name(offer), spec=ConsentSpec.model_validate(spec))
-        assert find_violations(consent, offer, NOW) == []
+        assert list_uncovered(consent, offer, NOW) == []

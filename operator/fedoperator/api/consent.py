@@ -46,8 +46,8 @@ from fedoperator.api.training import Data, Patterns, Scratch
 KIND = "FederatedConsent"
 PLURAL = "federatedconsents"
 
-REFUSALS_LIMIT = 64
-"""Largest number of refusals in the status of a FederatedConsent."""
+BLOCKERS_LIMIT = 64
+"""Largest number of blockers in the status of a FederatedConsent."""
 
 DEFAULT_LEDGER = "default"
 """Name of the privacy ledger in which a training counts unless its consent names another."""
@@ -563,6 +563,47 @@ class SiteActivity(StatusModel):
     """The running tasks that report their progress, those of the newest round first."""
 
 
+class MissingTraining(StatusModel):
+    """An earlier training that the privacy ledger lacks, with the values that `fedtrain privacy
+    charge` needs."""
+
+    name: ShortText
+    """Name of the training."""
+
+    uid: ShortText
+    """UID of the training."""
+
+    participant: ShortText
+    """The site's name in the training."""
+
+    epsilon: float
+    """Epsilon of its privacy budget."""
+
+    delta: float
+    """Delta of its privacy budget."""
+
+    shares_noise: bool = False
+    """Whether it had shared noise."""
+
+
+class Blocker(StatusModel):
+    """One reason why the site does not start the requested work."""
+
+    reason: ShortText
+    """The cause as one CamelCase word, such as Unanswered or NoBudget."""
+
+    message: MessageText
+    """The cause in words. The coordinator sees only the message of the first blocker."""
+
+    remedy: MessageText | None = None
+    """What the owner can do about it."""
+
+    details: Annotated[list[MessageText], Field(max_length=BLOCKERS_LIMIT)] = []
+    """Further facts for the owner, such as the names of changed scripts."""
+
+    missing: MissingTraining | None = None
+
+
 class ConsentStatus(StatusModel):
     """The report of the site's agent to the owner of the data."""
 
@@ -574,12 +615,15 @@ class ConsentStatus(StatusModel):
     allowed: AllowedTraining | None = None
 
     state: Literal["Asked", "Allowed", "Refused", "Over"] = "Asked"
-    """Asked: the site does not start the requested work yet, and `refusals` says why. Allowed: the
+    """Asked: the site does not start the requested work yet, and `blockers` says why. Allowed: the
     consent covers the request. Refused: the owner refuses the training. Over: the consent has
     ended."""
 
-    refusals: Annotated[list[MessageText], Field(max_length=REFUSALS_LIMIT)] = []
-    """Why the site does not start the work: one message for each field that is not covered."""
+    blockers: Annotated[list[Blocker], Field(max_length=BLOCKERS_LIMIT)] = []
+    """Why the site does not start the work, such as each field that the consent does not cover."""
+
+    refusals: Annotated[list[MessageText], Field(max_length=BLOCKERS_LIMIT)] = []
+    """The texts of `blockers`, as a list of lines."""
 
     waiting: MessageText | None = None
     """On a cluster: why the pods of the latest task have not started, such as a claim that has no

@@ -5,5 +5,22 @@ class UsageError(Exception):
     """A request that cannot be carried out. The message is shown as is, without a traceback."""
 
 
+class FieldError(UsageError):
+    """A mistake that the page shows beside the input `field`."""
+
+    def __init__(self, field: str, message: str) -> None:
+        super().__init__(message)
+        self.field = field
+
+
+class OptionError(UsageError):
+    """A mistake in the value of `--option`. A form shows `problem` beside that input."""
+
+    def __init__(self, option: str, problem: str) -> None:
+        super().__init__(f"--{option} {problem}")
+        self.option = option
+        self.problem = problem
+
+
 class UnreadableError(Exception):
     """A file cannot be used. The message is meant for the user."""

@@ -97,7 +97,7 @@ def _check_ledgers(training: Training, spec: TrainingSpec, machine: Machine) -> 
         for party in spec.participants:
             own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
             known = ledger.read(own)
-            missing += gaps.explain(spending, party.name, known, known.site)
+            missing += (gap.message for gap in gaps.find(spending, party.name, known, known.site))
             if known.updates and not known.owner_limits:
                 unlimited.append(own)
     except (ValueError, KeyError, TypeError, OSError) as error:

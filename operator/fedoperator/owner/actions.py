@@ -7,45 +7,43 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from fedoperator.api.consent import DEFAULT_LEDGER, TRIAL_TIME_LIMIT, ConsentSpec
+from fedoperator.api.consent import DEFAULT_LEDGER, TRIAL_TIME_LIMIT, ConsentSpec, MissingTraining
 from fedoperator.client.kube import ApiError
 from fedoperator.common import escape
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import FieldError, OptionError, UsageError
 from fedoperator.owner import answer, choices, proposed_roster, trial_request
-from fedoperator.owner.cluster_store import ClusterConsentStore
 from fedoperator.owner.form import column_menus, data_files, request_form
 from fedoperator.owner.ledger import commands
 from fedoperator.owner.page import document
+from fedoperator.owner.site import Site
 from fedoperator.owner.state.reader import ClusterReader, FolderReader
 from fedoperator.owner.state.requests import Draft
 from fedoperator.report.forms import Live
 from fedoperator.sites.records.audit import formats
-from fedoperator.sites.records.consent import roster_check, specs
+from fedoperator.sites.records.consent import blockers, roster_check, specs
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.ledger import overview
-from fedtrain.contract.spending import PrivateTraining
 
 Typed = Mapping[str, str]
 """The values of a form."""
 
 _NAME = re.compile(r"[a-z0-9][-a-z0-9.]{0,200}")
 _FIELDS = {
-    "--data": "Data",
-    "--base": "Base model",
-    "--scratch": "Scratch",
-    "--identity": "Identity",
-    "--ledger": "Privacy ledger",
-    "--column": "Your column",
-    "--map-label": "Your word",
-    "--encoding": "Encoding",
-    "--live-loss": "Watching the loss",
+    "data": "Data",
+    "base": "Base model",
+    "scratch": "Scratch",
+    "identity": "Identity",
+    "ledger": "Privacy ledger",
+    "column": "Your column",
+    "map-label": "Your word",
+    "encoding": "Encoding",
+    "live-loss": "Watching the loss",
 }
-"""What a form calls the flags with which a message may begin."""
+"""What a form calls the options of `fedtrain consent`."""
 
 
 @dataclass(slots=True)
-class Site:
-    """A site's folder or namespace. Only one thread may call the methods that change it.
+class Actions:
+    """The page of a site. Only one thread may call the methods that change something.
 
     Args:
         _trials: The trials that this server has requested and must withdraw, by consent.
@@ -53,7 +51,7 @@ class Site:
         _drafts: What each consent's form held when it was last sent.
     """
 
-    consents: answer.Store
+    site: Site
     reader: FolderReader | ClusterReader
     _trials: dict[str, trial_request.TrialRequest] = field(default_factory=dict)
     _problems: dict[str, str] = field(default_factory=dict)
@@ -93,7 +91,7 @@ class Site:
         spec = self._read_form(consent, typed, datetime.now(UTC)).replace(allow=allow)
         request_form.check_person(consent, spec)
         if spec != consent.spec:
-            answer.save(self.consents, consent, spec, is_refusal=False)
+            answer.save(self.site, consent, spec, is_refusal=False)
         return f"the next tasks of {consent.name} use these settings"
 
     def keep_draft(self, typed: Typed) -> str:
@@ -101,18 +99,17 @@ class Site:
         return ""
 
     def accept_roster(self, typed: Typed) -> str:
-        consent, store = self._read(typed), self.consents
+        consent = self._read(typed)
         if not typed.get("confirmed"):
             message = "accept the roster only after every other member has read out the same digits"
-            raise request_form.FieldError("confirmed", message)
-        server = store.server if isinstance(store, ClusterConsentStore) else None
+            raise FieldError("confirmed", message)
         try:
-            return proposed_roster.accept(consent, server, typed.get("fingerprint", ""))
+            return proposed_roster.accept(consent, self.site, typed.get("fingerprint", ""))
         except UsageError as error:
-            raise request_form.FieldError("fingerprint", str(error)) from error
+            raise FieldError("fingerprint", str(error)) from error
 
     def set_limit(self, typed: Typed) -> str:
-        said = commands.set_limit(self.consents, typed)
+        said = commands.set_limit(self.site, typed)
         self.reader.expire()
         return said
 
@@ -136,16 +133,16 @@ class Site:
         self._change_ledger(consent, "other-people", *who)
         return f"you have declared that {lost.name} was about other people"
 
-    def _read_missing(self, typed: Typed) -> tuple[Consent, PrivateTraining, list[str]]:
+    def _read_missing(self, typed: Typed) -> tuple[Consent, MissingTraining, list[str]]:
         """The consent, the training that its ledger lacks, and the arguments that name that."""
         consent = self._read(typed)
-        lost, participant = overview.read_missing(consent.status.refusals) or (None, "")
+        lost = blockers.find_missing(blockers.read(consent.status))
         if lost is None or lost.uid != typed.get("missing"):
             raise request_form.ChangedRequestError(consent.name)
-        return consent, lost, [lost.uid, f"--participant={participant}"]
+        return consent, lost, [lost.uid, f"--participant={lost.participant}"]
 
     def _change_ledger(self, consent: Consent, *words: str) -> None:
-        commands.run(self.consents, consent.spec.give.ledger or DEFAULT_LEDGER, *words)
+        self.site.change_ledger(consent.spec.give.ledger or DEFAULT_LEDGER, *words)
         self.reader.expire()
 
     def _set_asked_limit(self, spec: ConsentSpec, typed: Typed) -> str:
@@ -155,7 +152,7 @@ class Site:
             raise UsageError("you have chosen another ledger; check its limit, and answer again")
         try:
             commands.check_shown_limit(self.reader.read_log().entries, typed)
-        except request_form.FieldError:
+        except FieldError:
             self.reader.expire()
             raise
         return self.set_limit(typed)
@@ -164,11 +161,8 @@ class Site:
         if spec == consent.spec:
             return f"{consent.name} is already allowed with these settings"
         # The page could not warn of the roster in a Secret that the owner has only just named.
-        store = self.consents
-        known = (
-            store.add_roster(consent, spec) if isinstance(store, ClusterConsentStore) else consent
-        )
-        said = answer.save(store, consent, spec, is_refusal=False)
+        known = self.site.add_roster(consent, spec)
+        said = answer.save(self.site, consent, spec, is_refusal=False)
         return "\n".join(filter(None, [said, roster_check.describe_mismatch(known)]))
 
     def refuse(self, typed: Typed) -> str:
@@ -188,7 +182,7 @@ class Site:
         consent = self._read(typed)
         spec = self._read_form(consent, typed, trial_request.find_expiry(TRIAL_TIME_LIMIT))
         trial = trial_request.prepare(
-            self.consents,
+            self.site,
             consent,
             spec,
             TRIAL_TIME_LIMIT,
@@ -201,7 +195,7 @@ class Site:
 
     def stop_trial(self, typed: Typed) -> str:
         name = self._read(typed).name
-        trial_request.stop(self.consents, name)
+        trial_request.stop(self.site, name)
         self._forget_trial(name)
         return f"the trial of {name} is stopped"
 
@@ -234,11 +228,11 @@ class Site:
         name = typed.get("name", "")
         if not _NAME.fullmatch(name):
             raise UsageError(f"{name[:90]!r} is not the name of a request")
-        return self.consents.read(name)
+        return self.site.read(name)
 
     def _read_draft(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
-        others = [one for one in self.consents.read_all().values() if one is not None]
-        on_cluster = isinstance(self.consents, ClusterConsentStore)
+        others = self.site.read_all()
+        on_cluster = self.site.on_cluster
         with _naming_fields():
             spec = request_form.read(consent, others, typed, until, on_cluster=on_cluster)
         self._drafts[consent.name] = Draft(consent, spec.give)
@@ -246,7 +240,7 @@ class Site:
 
     def _read_form(self, consent: Consent, typed: Typed, until: datetime) -> ConsentSpec:
         spec = self._read_draft(consent, typed, until)
-        on_cluster = isinstance(self.consents, ClusterConsentStore)
+        on_cluster = self.site.on_cluster
         request_form.check_data(consent, spec, on_cluster=on_cluster)
         found = None if on_cluster else data_files.inspect(consent, spec)
         if mistake := column_menus.find_mistake(found) or column_menus.find_repeats(found, spec):
@@ -254,7 +248,7 @@ class Site:
         return spec
 
     def _save_refusal(self, consent: Consent) -> str:
-        said = answer.save(self.consents, consent, specs.refuse_spec(consent), is_refusal=True)
+        said = answer.save(self.site, consent, specs.refuse_spec(consent), is_refusal=True)
         self._forget_trial(consent.name)  # a refusal ends it
         return said
 
@@ -267,8 +261,5 @@ class Site:
 def _naming_fields() -> Iterator[None]:
     try:
         yield
-    except UsageError as error:
-        flag, _, rest = str(error).partition(" ")
-        if (label := _FIELDS.get(flag.removesuffix(":"))) is None:
-            raise
-        raise request_form.FieldError(flag.strip("-:"), f"{label}: {rest}") from error
+    except OptionError as error:
+        raise FieldError(error.option, f"{_FIELDS[error.option]}: {error.problem}") from error

@@ -10,7 +10,7 @@ from fedoperator.api.adapters import BaseCopy
 from fedoperator.api.consent import ConsentSpec, Person
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.api.training import Data, Scratch
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import OptionError, UsageError
 from fedoperator.sites.records.consent import mapping, person, specs
 from fedoperator.sites.records.consent.coverage import Consent
 
@@ -56,7 +56,7 @@ def apply(
         spec = specs.with_live_loss(consent, spec, choices.live_loss)
     if choices.data is None or on_cluster:
         return spec
-    return specs.with_data_folder(consent, spec, _resolve_directory("--data", choices.data))
+    return specs.with_data_folder(consent, spec, _resolve_directory("data", choices.data))
 
 
 def parse_expiry(text: str) -> datetime:
@@ -83,24 +83,24 @@ def _cluster_resources(choices: Choices) -> dict[str, object]:
             try:
                 given[flag] = model(**{field: name})
             except ValueError as error:
-                raise UsageError(f"--{flag} {name!r} is not the name of {kind}") from error
+                raise OptionError(flag, f"{name!r} is not the name of {kind}") from error
     return given
 
 
 def _local_resources(choices: Choices) -> dict[str, object]:
     given: dict[str, object] = {}
     if choices.base is not None:
-        given["base_folder"] = _resolve_directory("--base", choices.base)
+        given["base_folder"] = _resolve_directory("base", choices.base)
     for flag, instead in (
         ("scratch", "the agent's folder has the scratch"),
         ("identity", "give the folder to `fedtrain site run --identity`"),
     ):
         if getattr(choices, flag) is not None:
-            raise UsageError(f"--{flag} is for a cluster; without Kubernetes, {instead}")
+            raise OptionError(flag, f"is for a cluster; without Kubernetes, {instead}")
     return given
 
 
 def _resolve_directory(flag: str, text: str) -> str:
     if not os.path.isdir(text):
-        raise UsageError(f"{flag} {text!r} is not a folder; name an existing one")
+        raise OptionError(flag, f"{text!r} is not a folder; name an existing one")
     return str(Path(text).resolve())

@@ -4,43 +4,37 @@ The coordinator is not trusted. A site finds a swapped key of its own here, and 
 difference by comparing fingerprints with the other members, each of whom has checked their own key.
 """
 
-import base64
 import re
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN
-from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.common.files import write_atomic
-from fedoperator.owner.cluster_store import IDENTITY_SECRET
 from fedoperator.owner.page.values import RosterReview
+from fedoperator.owner.site import Site
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.common import installation
-from fedtrain.contract import ROSTER_FILE
 
 if TYPE_CHECKING:  # the extra [signing] may be missing
     from fedtrain.identity.roster import Roster
 
-_KEY_FILE = "key"
 _ALARM = "tell the other members not to accept it, and ask the coordinator why"
 
 
-def review(consent: Consent, server: KubeClient | None) -> RosterReview | None:
+def review(consent: Consent, site: Site) -> RosterReview | None:
     """None if the request has no roster that the site has yet to accept."""
     try:
-        found = _check(consent, server)
+        found = _check(consent, site)
     except UsageError as error:
         return RosterReview(refusal=escape.line(str(error)[:500]))
     return None if found is None else found[0]
 
 
-def accept(consent: Consent, server: KubeClient | None, typed: str) -> str:
+def accept(consent: Consent, site: Site, typed: str) -> str:
     """Store the roster beside the site's key, if it has the fingerprint that the owner has `typed`.
     Returns a message. Raises UsageError."""
-    if (found := _check(consent, server)) is None:
+    if (found := _check(consent, site)) is None:
         raise UsageError(f"{consent.name} has no roster that waits to be accepted")
     shown, roster = found
     digits = re.sub(r"[-:\s]", "", typed).lower()
@@ -51,21 +45,16 @@ def accept(consent: Consent, server: KubeClient | None, typed: str) -> str:
             "this is not the fingerprint of your roster; unless you have mistyped it, the "
             f"coordinator has sent different rosters to different sites, so {_ALARM}"
         )
-    if server is None:
-        path = _find_folder(consent) / ROSTER_FILE
-        write_atomic(path, roster.to_json(), durable=True, mode=0o600)
-    else:
-        change = {"stringData": {ROSTER_FILE: roster.to_json()}}
-        server.merge_patch(server.core_path("secrets", _find_secret(consent)), change)
+    site.store_roster(consent, roster.to_json())
     return f"you have accepted the roster with {', '.join(shown.others)}"
 
 
-def _check(consent: Consent, server: KubeClient | None) -> "tuple[RosterReview, Roster] | None":
+def _check(consent: Consent, site: Site) -> "tuple[RosterReview, Roster] | None":
     """Raises UsageError if the roster must not be accepted."""
     asked, context = consent.status.asked, consent.status.context
     if asked is None or asked.roster is None or context is None or not context.proposed_roster:
         return None
-    key, accepted = _read_identity(consent, server)
+    key, accepted = site.read_identity(consent)
     if roster_terms.read_fingerprint(accepted) == asked.roster:
         return None
     if missing := installation.describe_missing("checking the roster", "cryptography"):
@@ -108,31 +97,3 @@ def _find_problem(roster: "Roster", name: str, key: str, wanted: str) -> str | N
     if roster.fingerprint != wanted:
         return "is not the one that its training names, so sites may have different rosters"
     return None
-
-
-def _read_identity(consent: Consent, server: KubeClient | None) -> tuple[bytes, bytes]:
-    """The site's secret key, and the roster that it has accepted or nothing."""
-    if server is not None:
-        name = _find_secret(consent)
-        if (secret := server.read(server.core_path("secrets", name))) is None:
-            remedy = "name the Secret with your site's identity in the consent"
-            raise UsageError(f"the roster cannot be checked without the Secret {name}; {remedy}")
-        data = {file: base64.b64decode(text) for file, text in secret.get("data", {}).items()}
-        return data.get(_KEY_FILE, b""), data.get(ROSTER_FILE, b"")
-    key, roster = (_find_folder(consent) / name for name in (_KEY_FILE, ROSTER_FILE))
-    try:
-        return key.read_bytes(), roster.read_bytes() if roster.exists() else b""
-    except OSError as error:
-        raise UsageError(f"cannot read {error.filename}: {error.strerror}") from error
-
-
-def _find_secret(consent: Consent) -> str:
-    identity = consent.spec.give.identity
-    return IDENTITY_SECRET if identity is None else identity.secret_name
-
-
-def _find_folder(consent: Consent) -> Path:
-    context = consent.status.context
-    if context is None or context.identity_folder is None:
-        raise UsageError("the roster cannot be checked in a copy, which lacks the site's key")
-    return Path(context.identity_folder)

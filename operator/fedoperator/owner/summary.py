@@ -6,18 +6,24 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.consent import DEFAULT_LEDGER, Blocker
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, pluralize
-from fedoperator.owner.cluster_store import ClusterConsentStore
-from fedoperator.owner.own_site import Site
+from fedoperator.owner.site import Site, Snapshot
 from fedoperator.rounds.activity_text import format_progress
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.records.consent import changes, earlier, layout, request_text, roster_check
+from fedoperator.sites.records.consent import (
+    blockers,
+    changes,
+    earlier,
+    layout,
+    request_text,
+    roster_check,
+    specs,
+)
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.consent.folder import ConsentFolder
 from fedoperator.sites.records.ledger import overview
 from fedoperator.sites.records.results import final_models
 from fedoperator.sites.records.results.history import History
@@ -28,21 +34,23 @@ from fedtrain import contract
 _Fields = Iterator[tuple[str, str]]
 
 
-def summarize(site: Site) -> list[str]:
+def summarize(snapshot: Snapshot) -> list[str]:
     """A paragraph about the agent on a machine, and one for each consent."""
-    paragraphs = [list(_describe_consent(site, consent)) for consent in site.consents]
+    site = snapshot.site
+    paragraphs = [list(_describe_consent(snapshot, consent)) for consent in snapshot.consents]
     if site.folder is not None:
-        paragraphs.insert(0, list(_describe_agent(site, site.folder)))
+        paragraphs.insert(0, list(_describe_agent(snapshot, site.folder)))
     lines = []
     for fields in paragraphs:
         lines += ["", *(escape.line(f"{label + ':':<13}{text}") for label, text in fields if text)]
     return lines[1:]
 
 
-def to_json(site: Site) -> dict[str, Any]:
+def to_json(snapshot: Snapshot) -> dict[str, Any]:
+    site = snapshot.site
     document: dict[str, Any] = {
-        "consents": [consent.to_object() for consent in site.consents],
-        "errors": site.errors,
+        "consents": [consent.to_object() for consent in snapshot.consents],
+        "errors": snapshot.errors,
     }
     if site.folder is not None:
         document["running"] = site.folder.is_locked
@@ -50,7 +58,7 @@ def to_json(site: Site) -> dict[str, Any]:
     return document
 
 
-def _describe_agent(site: Site, folder: RunDir) -> _Fields:
+def _describe_agent(snapshot: Snapshot, folder: RunDir) -> _Fields:
     state = "running" if folder.is_locked else "not running; `fedtrain site run` starts it"
     yield "Agent", state
     if (folder.root / LOG_FILE).exists():
@@ -58,7 +66,7 @@ def _describe_agent(site: Site, folder: RunDir) -> _Fields:
     for path in final_models.list_results(folder.root):
         yield "Result", str(path)
         yield from _describe_gains(path)
-    if not site.consents:
+    if not snapshot.consents:
         yield "Requests", "none so far"
 
 
@@ -73,11 +81,11 @@ def _describe_gains(path: Path) -> _Fields:
             yield "Verdict", f"for {name}, {gain_text.describe(found)}"
 
 
-def _describe_consent(site: Site, consent: Consent) -> _Fields:
-    status, asked = consent.status, consent.status.asked
+def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:
+    site, status, asked = snapshot.site, consent.status, consent.status.asked
     yield "Name", consent.name + ("" if asked is None else f" (training {asked.training})")
-    if consent.name in site.errors:
-        yield "Consent", f"invalid, so nothing runs: {site.errors[consent.name]}"
+    if consent.name in snapshot.errors:
+        yield "Consent", f"invalid, so nothing runs: {snapshot.errors[consent.name]}"
         return
     if asked is None:
         yield "Consent", "the coordinator has not asked yet"
@@ -93,8 +101,7 @@ def _describe_consent(site: Site, consent: Consent) -> _Fields:
     answer, is_allowed = describe_answer(consent)
     yield "Consent", answer
     if is_allowed:
-        on_cluster = site.folder is None
-        yield "Data", request_text.describe_data(consent, consent.spec, on_cluster=on_cluster)
+        yield "Data", request_text.describe_data(consent, consent.spec, on_cluster=site.on_cluster)
     if (shown := status.activity) is not None:
         for task in shown.tasks:
             what = f"{task.role} in round {task.round}, as of {shown.updated_at:%H:%M:%S %Z}"
@@ -104,19 +111,19 @@ def _describe_consent(site: Site, consent: Consent) -> _Fields:
     failures = list(list_failures(site, consent))
     yield from (("Failed", failure) for failure in failures)
     is_waiting = status.state != "Refused" and not phase
-    blockers = list_blockers(consent) if is_waiting else []
-    if is_waiting and consent.spec.refuse != asked.training:
+    blocked_by = blockers.list_lines(list_blockers(consent)) if is_waiting else []
+    if is_waiting and not consent.is_refused:
         yield from _describe_changes(site, consent)
-        yield "Warning", "" if blockers else roster_check.describe_mismatch(consent) or ""
-    when = " (when the agent last ran)" if site.folder and not site.folder.is_locked else ""
-    yield from (("Blocked by", blocker + when) for blocker in blockers)
+        yield "Warning", "" if blocked_by else roster_check.describe_mismatch(consent) or ""
+    when = " (when the agent last ran)" if site.is_stopped else ""
+    yield from (("Blocked by", line + when) for line in blocked_by)
     yield "Waiting for", (status.waiting or "") if is_waiting and is_allowed else ""
     if site.folder is not None and phase == "Succeeded":
         name = contract.training_folder(consent.name.partition(".")[0], asked.training)
         if (path := site.folder.root / final_models.FOLDER / name).is_dir():
             yield "Next step", f"fedtrain export {shlex.quote(str(path))} OUT"
-    elif is_waiting and (blockers or not is_allowed) and consent.spec.refuse != asked.training:
-        remedy = "fix the problem above, or run " if blockers else ""
+    elif is_waiting and (blocked_by or not is_allowed) and not consent.is_refused:
+        remedy = "fix the problem above, or run " if blocked_by else ""
         yield "Next step", f"{remedy}fedtrain consent {consent.name} {site.flags}"
     elif failures:
         yield "Next step", f"fedtrain logs {consent.name} {site.flags} --failed"
@@ -127,7 +134,7 @@ def describe_answer(consent: Consent) -> tuple[str, bool]:
     status may be older, because the agent updates it only while it has a task."""
     allow, asked = consent.spec.allow, consent.status.asked
     assert asked is not None
-    if consent.spec.refuse == asked.training:
+    if consent.is_refused:
         return "refused", False
     if allow is None or allow.training != asked.training:
         return "waiting for your answer", False
@@ -137,18 +144,17 @@ def describe_answer(consent: Consent) -> tuple[str, bool]:
     return f"{'allowed until' if is_valid else 'expired on'} {allow.until:%Y-%m-%d}", is_valid
 
 
-def list_blockers(consent: Consent) -> list[str]:
+def list_blockers(consent: Consent) -> list[Blocker]:
     """Why a training that the owner allows does not run, without what the status says about an
     answer that the owner has replaced since."""
-    refusals = consent.status.refusals
-    answers = (
-        "the data owner has not answered",
-        "the data owner has refused",
-        "training:",
-        "until:",
-    )
-    is_stale = any(one.startswith(answers) for one in refusals)
-    return refusals if describe_answer(consent)[1] and not is_stale else []
+    if not describe_answer(consent)[1]:
+        return []
+    found = blockers.read(consent.status)
+    if any(blocker.reason in blockers.OPEN_QUESTIONS for blocker in found):
+        return []
+    if specs.allows_last_request(consent):
+        return [blocker for blocker in found if blocker.reason not in blockers.CHANGED_REQUESTS]
+    return found
 
 
 def describe_sent(consent: Consent) -> str:
@@ -186,22 +192,13 @@ def _describe_changes(site: Site, consent: Consent) -> Iterator[tuple[str, str]]
     if asked is None:
         return
     is_renewal = allow is not None and allow.training == asked.training
-    if is_renewal and not consent.status.refusals:
+    if is_renewal and not blockers.read(consent.status):
         return
     out = None if site.folder is None else site.folder.root
-    found = changes.compare(consent, earlier.find(consent, _read_all(site)), out)
+    found = changes.compare(consent, earlier.find(consent, site.read_all()), out)
     if found is None or (is_renewal and not found.items):
         return
     yield "Changes", found.headline
     for change in found.items:
         yield "Warning" if change.is_weaker else "Changed", f"{change.text} {change.note}".rstrip()
         yield from (("Diff", line.lstrip()) for line in layout.format_diff(change.diff))
-
-
-def _read_all(site: Site) -> list[Consent]:
-    if site.folder is not None:
-        found = ConsentFolder(site.folder.root / "consents").read_all()
-    else:
-        assert site.server is not None
-        found = ClusterConsentStore(site.server).read_all()
-    return [consent for consent in found.values() if consent is not None]

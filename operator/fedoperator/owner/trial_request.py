@@ -4,21 +4,16 @@ import secrets
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from http import HTTPStatus
 
 from fedoperator.api.base import parse_duration
 from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
-from fedoperator.client.kube import ApiError
 from fedoperator.common.errors import UsageError
-from fedoperator.owner.answer import Store
-from fedoperator.runtime.run_directory import RunDir
+from fedoperator.owner.site import Site
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.consent.folder import ConsentFolder
 
 _DOWNLOAD_TIME = timedelta(hours=12)
 """How much longer than its two tasks a request stays valid, because a base model may be large."""
 _ANSWER_SECONDS = 60.0  # for the agent's first report
-_ATTEMPTS = 10
 
 
 @dataclass(slots=True)
@@ -26,22 +21,34 @@ class TrialRequest:
     """A request in spec.check of the consent `name`. Whoever starts it must withdraw it, also after
     the trial has ended. Methods raise UsageError."""
 
-    consents: Store
+    site: Site
     name: str
     request: CheckRequest
     _started: float = 0.0
 
     def start(self) -> None:
-        _replace_request(self.consents, self.name, self.request)
+        self.site.update(self.name, lambda latest: latest.spec.replace(check=self.request))
         self._started = time.monotonic()
 
     def withdraw(self) -> None:
-        _replace_request(self.consents, self.name, None, only=self.request.id)
+        """On a cluster, this also ends the admission of the trial's image and claims."""
+
+        def remove_request(latest: Consent) -> ConsentSpec | None:
+            check = latest.spec.check
+            return (
+                latest.spec.replace(check=None) if check and check.id == self.request.id else None
+            )
+
+        try:
+            self.site.read(self.name)
+        except UsageError:
+            return  # a deleted or invalid consent requests nothing
+        self.site.update(self.name, remove_request)
 
     def read_report(self) -> CheckReport | None:
         """The progress or the outcome, or None until the agent begins. Raises UsageError once it is
         clear that no outcome will come."""
-        consent, request = self.consents.read(self.name), self.request
+        consent, request = self.site.read(self.name), self.request
         if consent.spec.check is None or consent.spec.check.id != request.id:
             raise UsageError("the check was stopped by a refusal, another check or an edit")
         report = consent.status.check
@@ -51,7 +58,7 @@ class TrialRequest:
                 raise UsageError("the agent has not begun the check; make sure that it is running")
         elif report.state != "Running":
             return report
-        if _has_stopped_agent(self.consents):
+        if self.site.is_stopped:
             raise UsageError("the agent has stopped; start it, and run the check again")
         if request.allow.until is not None and datetime.now(UTC) > request.allow.until:
             raise UsageError("the check has not ended in time; see the agent's log")
@@ -64,11 +71,11 @@ def find_expiry(time_limit: str) -> datetime:
 
 
 def prepare(
-    consents: Store, consent: Consent, spec: ConsentSpec, time_limit: str, *, share: bool = False
+    site: Site, consent: Consent, spec: ConsentSpec, time_limit: str, *, share: bool = False
 ) -> TrialRequest:
     """A request to try what `spec` allows. Raises UsageError unless an agent can run the trial."""
-    if isinstance(consents, ConsentFolder) and _has_stopped_agent(consents):
-        out = consents.folder.parent
+    if site.folder is not None and site.is_stopped:
+        out = site.folder.root
         raise UsageError(f"no agent is running in {out}; start it with `fedtrain site run`")
     if consent.status.context is None:
         # It would take spec.check for a mistake in the consent, and stop the training's tasks.
@@ -84,35 +91,9 @@ def prepare(
         time_limit=time_limit,
         share=share,
     )
-    return TrialRequest(consents, consent.name, request)
+    return TrialRequest(site, consent.name, request)
 
 
-def stop(consents: Store, name: str) -> None:
+def stop(site: Site, name: str) -> None:
     """Stop the consent's trial, whoever has requested it. Raises UsageError."""
-    _replace_request(consents, name, None)
-
-
-def _has_stopped_agent(consents: Store) -> bool:
-    return isinstance(consents, ConsentFolder) and not RunDir(consents.folder.parent).is_locked
-
-
-def _replace_request(
-    consents: Store, name: str, request: CheckRequest | None, only: str | None = None
-) -> None:
-    """Write spec.check; with `only`, just if it still has that id. On a cluster, this also admits
-    the trial's image and claims, or ends their admission."""
-    for attempt in range(1, _ATTEMPTS + 1):
-        try:
-            spec = consents.read(name).spec
-        except UsageError:
-            if only is None:
-                raise
-            return  # a deleted or invalid consent requests nothing
-        if only is not None and (spec.check is None or spec.check.id != only):
-            return
-        try:
-            consents.save(name, spec.model_copy(update={"check": request}))
-            return
-        except ApiError as error:  # the agent has just written the status
-            if error.status != HTTPStatus.CONFLICT or attempt == _ATTEMPTS:
-                raise
+    site.update(name, lambda latest: latest.spec.replace(check=None))

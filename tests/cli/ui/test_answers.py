@@ -10,7 +10,8 @@ from fedoperator.api.consent import CheckReport, ConsentSpec, MetricsFilter
 from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import choices
-from fedoperator.owner.actions import Site
+from fedoperator.owner.actions import Actions
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.form import request_form
 from fedoperator.owner.state.reader import FolderReader
 from fedoperator.report.forms import Live
@@ -37,7 +38,7 @@ def a_recipe():
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[Actions]:
     for name in ("scripts", "data", "base"):
         (tmp_path / name).mkdir()
     (tmp_path / "scripts/train.py").write_text("print(1)")
@@ -46,10 +47,10 @@ def site(tmp_path: Path) -> Iterator[Site]:
     consents = FileConsentStore(out / "consents", scripts=SiteScripts(tmp_path / "scripts", out))
     consents.check(an_offer(), NOW)
     with RunDir(out).lock():  # as a running agent does
-        yield Site(consents, FolderReader(out))
+        yield Actions(FolderSite(out), FolderReader(out))
 
 
-def fill(site: Site, name: str = NAME, *, on_cluster=False, **typed: object) -> dict[str, str]:
+def fill(site: Actions, name: str = NAME, *, on_cluster=False, **typed: object) -> dict[str, str]:
     """The form as the page shows it now, with the `typed` values."""
     consents = site.consents.read_all()
     form = request_form.build(consents[name], consents.values(), on_cluster=on_cluster)
@@ -90,7 +91,7 @@ CHANGES = {
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("click", [Site.allow, Site.start_trial])
+@pytest.mark.parametrize("click", [Actions.allow, Actions.start_trial])
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_click_on_a_request_that_has_changed_does_nothing(site, click, change):
     shown = fill(site)
@@ -145,7 +146,7 @@ def test_the_fields_save_what_the_flags_save(site, tmp_path, monkeypatch):
     assert give == {"person": {"one_record_each": True}, "columns": {"text": "Befund"}}
 
 
-@pytest.mark.parametrize("click", [Site.allow, Site.start_trial])
+@pytest.mark.parametrize("click", [Actions.allow, Actions.start_trial])
 def test_a_recipe_needs_data_but_a_script_may_do_without(site, tmp_path, click):
     site.allow(fill(site, data=tmp_path / "data"))
     click(site, fill(site, data=""))

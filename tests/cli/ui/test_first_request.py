@@ -11,6 +11,7 @@ from fedtrain.contract import ROSTER_FILE
 from fedtrain.identity.credentials import ParticipantIdentity, format_fingerprint, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage, a_ticket_recipe, write_tickets
 from tests.support.sites.owner_page import NAME, UID, site
@@ -72,9 +73,9 @@ def test_an_allowed_request_still_needs_the_digits_and_the_confirmation(site):
     for typed in ({"fingerprint": digits}, {"fingerprint": "0" * 32, "confirmed": "on"}):
         with pytest.raises(UsageError):
             page.press("roster", **typed)
-    assert "fedtrain site roster" in site.consents.check(work, NOW).unmet[1]
+    assert "fedtrain site roster" in why_not_ready(site.consents.check(work, NOW))[1]
     page.press("roster", fingerprint=digits, confirmed="on")
-    assert not site.consents.check(work, NOW).unmet
+    assert not why_not_ready(site.consents.check(work, NOW))
     assert "Nothing waits" in page.read()
 
 
@@ -96,7 +97,7 @@ def test_a_copy_of_a_file_is_refused_unless_a_column_tells_people_apart(site, tm
     with pytest.raises(UsageError, match="would count twice"):
         page.press("allow", data=data, person="", one_each="on")
     page.press("allow", data=data, person="customer_no", one_each="")
-    assert not site.consents.check(work, NOW).violations
+    assert not why_no_consent(site.consents.check(work, NOW))
 
 
 def test_settings_that_are_not_saved_say_so(site, tmp_path):

@@ -8,7 +8,9 @@ from fedoperator.cli.main import main
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.records.audit import log
-from fedoperator.sites.records.ledger import location, overview
+from fedoperator.sites.records.consent.blockers import list_lines
+from fedoperator.sites.records.ledger import location
+from tests.support.sites.blocker_lines import why_not_ready
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage
 from tests.support.sites.owner_page import NAME, SEALING, site
@@ -47,7 +49,7 @@ def test_a_second_training_gets_a_higher_limit_only_if_the_owner_types_it(site, 
     page.press("allow", limit=(needed := float(page.find_form("allow")["limit-needed"])))
     assert list_limits(site) == [3, needed]
     assert 3 < needed < 6
-    assert privacy_ledgers.check_start(site.folder, work, site.given) == []
+    assert list_lines(privacy_ledgers.check_start(site.folder, work, site.given)) == []
     if not noise:
         site.train(site.start(**SECOND))
 
@@ -58,7 +60,7 @@ def test_a_limit_with_room_is_not_asked_for_and_an_exemption_is_offered(site):
     assert "limit" not in page.find_form("allow")
     site.allow(offer())
     page.press("exempt")
-    assert not site.consents.check(offer(), NOW).unmet
+    assert not why_not_ready(site.consents.check(offer(), NOW))
 
 
 @pytest.mark.parametrize(("action", "spent"), [("charge", 3), ("other-people", 0)])
@@ -67,11 +69,9 @@ def test_a_lost_ledger_is_settled(site, action, spent):
     shutil.rmtree(site.root / location.FOLDER)
     site.restart()
     site.allow(work := offer(**SECOND))
-    refusals = site.consents.read(NAME).status.refusals
-    assert overview.read_missing([f"args: {one}" for one in refusals]) is None
     OwnerPage(site.root).press(action)
     assert site.known.epsilon(1e-5) == pytest.approx(spent, abs=0.01)
-    assert not site.consents.check(work, NOW).unmet
+    assert not why_not_ready(site.consents.check(work, NOW))
     site.train(site.start(**SECOND))
 
 

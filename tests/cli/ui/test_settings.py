@@ -3,7 +3,7 @@
 import pytest
 
 from fedoperator.api.consent import CheckReport
-from fedoperator.owner.form.request_form import FieldError
+from fedoperator.common.errors import FieldError
 from fedoperator.sites.records.audit import log
 from tests.support.sites.offers import NOW, PINNED
 from tests.support.sites.owner_forms import OwnerPage, a_ticket_recipe, write_tickets

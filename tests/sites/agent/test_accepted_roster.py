@@ -9,6 +9,7 @@ from fedoperator.sites.records.consent import prompt, roster_check, specs
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.support.sites.blocker_lines import why_not_ready
 from tests.support.sites.offers import NOW, an_offer
 
 pytestmark = pytest.mark.promise
@@ -28,11 +29,11 @@ def test_a_new_roster_is_taken_up_and_a_broken_file_is_not(tmp_path: Path) -> No
     old, new = (
         an_offer({"roster": r.fingerprint, "training": f"t{len(r.keys)}"}) for r in (OLD, NEW)
     )
-    assert [bool(consents.check(one, NOW).unmet) for one in (old, new)] == [False, True]
+    assert [bool(why_not_ready(consents.check(one, NOW))) for one in (old, new)] == [False, True]
     write_identity(ParticipantIdentity(KEYS[0], NEW), folder)
-    assert [bool(consents.check(one, NOW).unmet) for one in (old, new)] == [True, False]
+    assert [bool(why_not_ready(consents.check(one, NOW))) for one in (old, new)] == [True, False]
     (folder / "roster.json").write_text("{")
-    assert [bool(consents.check(one, NOW).unmet) for one in (old, new)] == [True, False]
+    assert [bool(why_not_ready(consents.check(one, NOW))) for one in (old, new)] == [True, False]
     taken, broken = said
     assert NEW.fingerprint in taken
     assert "is not a roster" in broken

@@ -8,8 +8,8 @@ import yaml
 
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.records.consent import prompt, specs
-from fedoperator.sites.records.consent.coverage import find_violations
 from fedtrain.contract import Role, output_folder
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.example import Example
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
@@ -22,22 +22,22 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     task = replace(made.task, role=Role.ALONE, output=output_folder(Role.ALONE, "hospital-a", 3, 1))
     offer = Offer.from_document(replace(made, task=task).to_document())
     earlier = a_consent(roles=EARLIER_ROLES)
-    (refusal,) = find_violations(earlier, offer, NOW)
+    (refusal,) = list_uncovered(earlier, offer, NOW)
     assert refusal.startswith("roles: the request is for Alone")
     asked = earlier.with_request(offer, NOW, [refusal])
     answer = specs.allow_spec(asked, NOW + specs.DEFAULT_VALIDITY)
     text = "\n".join(prompt.format_request(asked, answer, "hospital-a"))
     assert "Alone: the site may repeat all rounds" in text
     assert refusal in " ".join(text.split())  # the question wraps long lines
-    assert find_violations(replace(asked, spec=answer), offer, NOW) == []
+    assert list_uncovered(replace(asked, spec=answer), offer, NOW) == []
 
 
 @pytest.mark.promise
 def test_a_consent_with_a_privacy_budget_covers_it_only_with_that_budget() -> None:
     budget = {"epsilon": 3.0, "delta": 1e-5, "rounds": 50}
     consent = a_consent(an_offer({"budget": budget}))
-    assert find_violations(consent, an_offer({"role": Role.ALONE, "budget": budget}), NOW) == []
-    (refusal,) = find_violations(consent, an_offer({"role": Role.ALONE}), NOW)
+    assert list_uncovered(consent, an_offer({"role": Role.ALONE, "budget": budget}), NOW) == []
+    (refusal,) = list_uncovered(consent, an_offer({"role": Role.ALONE}), NOW)
     assert refusal.startswith("budget: the request has none")
 
 

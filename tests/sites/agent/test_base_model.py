@@ -24,6 +24,7 @@ from fedoperator.sites.records import base_cache
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
 from tests.support.sites.base_model_files import FILES, MIB, read_files
+from tests.support.sites.blocker_lines import why_not_ready
 from tests.support.sites.offers import NOW, an_offer
 from tests.support.sites.typo import Typo
 
@@ -178,13 +179,13 @@ def test_work_waits_until_the_consent_names_a_copy_of_a_model_that_is_not_sent(
 ) -> None:
     offer = replace(an_offer(), needs_copy=True)
     consents = FileConsentStore(tmp_path / "consents", allow_all=True)
-    (lack,) = consents.check(offer, NOW).unmet
+    (lack,) = why_not_ready(consents.check(offer, NOW))
     assert "--base" in lack
     monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
     assert (
         main.main(["consent", "digits.hospital-a", f"--out={tmp_path}", f"--base={tmp_path}"]) == 0
     )
-    assert not consents.check(offer, NOW).unmet
+    assert not why_not_ready(consents.check(offer, NOW))
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.sites.agent.consent.base import check_base_copy
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.records.consent import prompt, specs
-from fedoperator.sites.records.consent.coverage import Consent, build_request, find_violations
+from fedoperator.sites.records.consent.coverage import Consent, build_request
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.offers import BASE, NOW, a_consent, an_offer
 
 pytestmark = pytest.mark.promise
@@ -46,15 +47,15 @@ def test_the_task_must_have_the_digest_that_the_consent_covers() -> None:
 )
 def test_another_or_a_larger_base_model_needs_new_consent(change: dict[str, Any]) -> None:
     consent = a_consent(with_base())
-    assert find_violations(consent, with_base(), NOW) == []
-    (refusal,) = find_violations(consent, with_base(**change), NOW)
+    assert list_uncovered(consent, with_base(), NOW) == []
+    (refusal,) = list_uncovered(consent, with_base(**change), NOW)
     assert refusal.startswith(f"base.{next(iter(change))}: ")
 
 
 def test_a_consent_without_a_base_model_covers_none_and_stays_as_it_was() -> None:
     assert "base" not in build_request(an_offer()).to_dict()
     for allowed, wanted in ((an_offer(), with_base()), (with_base(), an_offer())):
-        (refusal,) = find_violations(a_consent(allowed), wanted, NOW)
+        (refusal,) = list_uncovered(a_consent(allowed), wanted, NOW)
         assert refusal.startswith("base: ")
 
 

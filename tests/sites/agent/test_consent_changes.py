@@ -16,6 +16,7 @@ from fedoperator.sites.records.consent import changes, earlier, layout, script_c
 from fedoperator.sites.records.consent.coverage import Consent, consent_name
 from fedoperator.sites.records.consent.script_copies import FILE_LIMIT, ScriptCopies
 from fedoperator.sites.records.consent.script_digests import SiteScripts
+from tests.support.sites.blocker_lines import why_no_consent
 from tests.support.sites.consent_answers import NAME, answers, on_a_terminal
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
@@ -79,7 +80,7 @@ def test_a_changed_script_is_named_with_its_difference(site, task, capsys) -> No
         assert ("This is a new training" in said) == bool(task)
         assert "uid" not in said
     assert (f"({NAME})" in asked) == (task != AGAIN)
-    assert not site.consents.check(second, NOW).violations
+    assert not why_no_consent(site.consents.check(second, NOW))
     assert "since your last consent" not in site.run("describe", consent_name(second))
 
 

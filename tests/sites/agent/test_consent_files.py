@@ -13,6 +13,7 @@ from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records.consent import yaml_file
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
@@ -47,7 +48,7 @@ def consent(consents: FileConsentStore, *options: str) -> int:
 
 def test_a_first_request_waits_in_a_file(consents: FileConsentStore) -> None:
     answer = consents.check(an_offer(), NOW)
-    assert answer.violations == ["the data owner has not answered this request"]
+    assert why_no_consent(answer) == ["the data owner has not answered this request"]
     document = document_of(consents)
     assert document["metadata"] == {"name": NAME}
     assert document["status"]["state"] == "Asked"
@@ -61,7 +62,7 @@ def test_the_request_can_be_copied_to_allow_it(consents: FileConsentStore) -> No
     document["spec"] = {"allow": document["status"]["asked"]}
     file_of(consents).write_text(yaml.safe_dump(document))
     answer = consents.check(an_offer(), NOW)
-    assert answer.violations == []
+    assert why_no_consent(answer) == []
     assert document_of(consents)["status"]["state"] == "Allowed"
 
 
@@ -72,8 +73,8 @@ def test_a_file_is_written_only_if_something_changes(consents: FileConsentStore)
     before = yaml_file.load(file_of(consents)).version
     for number in range(4, 7):
         task = {"round": number, "output": f"updates/hospital-a/{number}/1"}
-        assert consents.check(an_offer(task), NOW).violations == []
-        assert FileConsentStore(consents.folder).check(an_offer(task), NOW).violations == []
+        assert why_no_consent(consents.check(an_offer(task), NOW)) == []
+        assert why_no_consent(FileConsentStore(consents.folder).check(an_offer(task), NOW)) == []
     assert yaml_file.load(file_of(consents)).version == before
 
 
@@ -84,9 +85,9 @@ def test_a_request_that_differs_in_many_variables_is_written_once(
     consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     many = an_offer(env=[{"name": f"V{n}", "value": "x" * 8192} for n in range(128)])
-    assert len(consents.check(many, NOW).violations) == 64
+    assert len(why_no_consent(consents.check(many, NOW))) == 64
     before = yaml_file.load(file_of(consents)).version
-    assert len(consents.check(many, NOW).violations) == 64
+    assert len(why_no_consent(consents.check(many, NOW))) == 64
     assert yaml_file.load(file_of(consents)).version == before
 
 
@@ -122,9 +123,9 @@ def test_a_mistake_is_named_with_its_line(
     edit(consents, old, new)
     text = file_of(consents).read_text()
     answer = FileConsentStore(consents.folder).check(an_offer(), NOW)
-    assert answer.violations[0] == "the consent file is invalid"
-    assert expected in answer.violations[1]
-    assert answer.violations[1].startswith(f"{NAME}.yaml")
+    assert why_no_consent(answer)[0] == "the consent file is invalid"
+    assert expected in why_no_consent(answer)[1]
+    assert why_no_consent(answer)[1].startswith(f"{NAME}.yaml")
     assert file_of(consents).read_text() == text
     with pytest.raises(UsageError, match="line"):
         consents.read(NAME)
@@ -136,7 +137,7 @@ def test_a_mistake_is_named_with_its_line(
 def test_a_file_without_a_consent_is_refused(consents: FileConsentStore, content: bytes) -> None:
     consents.check(an_offer(), NOW)
     file_of(consents).write_bytes(content)
-    assert len(FileConsentStore(consents.folder).check(an_offer(), NOW).violations) == 2
+    assert len(why_no_consent(FileConsentStore(consents.folder).check(an_offer(), NOW))) == 2
     assert file_of(consents).read_bytes() == content
 
 
@@ -145,13 +146,13 @@ def test_a_deleted_file_withdraws_the_consent(
 ) -> None:
     consents.check(an_offer(), NOW)
     consents.allow(an_offer())
-    assert consents.check(an_offer(), NOW).violations == []
+    assert why_no_consent(consents.check(an_offer(), NOW)) == []
     file_of(consents).unlink()
     # The consent stays valid for a moment, because an editor may be replacing the consent file.
-    assert consents.check(an_offer(), NOW).violations == []
+    assert why_no_consent(consents.check(an_offer(), NOW)) == []
     assert not file_of(consents).exists()
     monkeypatch.setattr("fedoperator.sites.records.consent.folder.EDIT_GRACE", 0.0)
-    assert len(consents.check(an_offer(), NOW).violations) == 1
+    assert len(why_no_consent(consents.check(an_offer(), NOW))) == 1
     assert document_of(consents)["status"]["state"] == "Asked"
 
 
@@ -159,7 +160,9 @@ def test_a_consent_is_over_after_its_time(consents: FileConsentStore) -> None:
     consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     consents.check(an_offer(), NOW)
-    (sentence,) = consents.check(an_offer(), datetime.now(UTC) + timedelta(days=366)).violations
+    (sentence,) = why_no_consent(
+        consents.check(an_offer(), datetime.now(UTC) + timedelta(days=366))
+    )
     assert sentence.startswith("until: the consent expired at ")
     assert document_of(consents)["status"]["state"] == "Over"
 
@@ -175,8 +178,8 @@ def test_a_changed_request_is_asked_again_and_says_what_changed(
     consents.prompt(changed)
     question = " ".join(capsys.readouterr().out.split())  # it wraps long lines
     assert 'args: the request has ["--all"], but the consent allows ["--part", "0"]' in question
-    assert consents.check(changed, NOW).violations == []
-    assert len(consents.check(an_offer(), NOW).violations) == 1
+    assert why_no_consent(consents.check(changed, NOW)) == []
+    assert len(why_no_consent(consents.check(an_offer(), NOW))) == 1
 
 
 def test_a_refused_training_is_not_asked_for_again(
@@ -187,7 +190,7 @@ def test_a_refused_training_is_not_asked_for_again(
     consents.prompt(an_offer())
     for offer in (an_offer(), an_offer(args=["--all"])):
         answer = consents.check(offer, NOW)
-        assert answer.violations == ["the data owner has refused this training"]
+        assert why_no_consent(answer) == ["the data owner has refused this training"]
         assert answer.consent is not None
         assert answer.consent.status.state == "Refused"
     answer = consents.check(an_offer({"uid": "5f0c1d2e-0000"}), NOW)
@@ -203,8 +206,8 @@ def test_a_changed_request_stays_in_the_file_while_older_work_continues(
     consents.check(an_offer(), NOW)
     changed = an_offer(args=["--all"])
     for _ in range(2):
-        assert len(consents.check(changed, NOW).violations) == 1
-        assert consents.check(an_offer(), NOW, is_newest=False).violations == []
+        assert len(why_no_consent(consents.check(changed, NOW))) == 1
+        assert why_no_consent(consents.check(an_offer(), NOW, is_newest=False)) == []
         assert document_of(consents)["status"]["asked"]["args"] == ["--all"]
 
 
@@ -218,12 +221,12 @@ def test_a_declined_change_keeps_the_earlier_consent(
     answers(monkeypatch, "n\ny\n")
     consents.prompt(changed)
     consents.prompt(changed)  # the second `ask` asks nothing, so the answer y stays unread
-    assert len(consents.check(changed, NOW).violations) == 1
-    assert consents.check(an_offer(), NOW).violations == []
+    assert len(why_no_consent(consents.check(changed, NOW))) == 1
+    assert why_no_consent(consents.check(an_offer(), NOW)) == []
     answers(monkeypatch, "\n")
     assert consent(consents) == 0
     assert "keeps its present consent" in capsys.readouterr().out
-    assert consents.check(an_offer(), NOW).violations == []
+    assert why_no_consent(consents.check(an_offer(), NOW)) == []
 
 
 def test_a_closed_terminal_answers_nothing(
@@ -270,7 +273,7 @@ def test_the_command_allows_with_data_and_date(
     assert "Allow? [y/N] " in said
     assert said.endswith(f"{NAME} is allowed until 2999-06-30\n")
     answer = consents.check(an_offer(), NOW)
-    assert answer.violations == []
+    assert why_no_consent(answer) == []
     assert answer.consent is not None
     assert answer.consent.spec.give.env == {"DATA": str(tmp_path)}
 
@@ -282,7 +285,7 @@ def test_the_command_refuses_without_a_question(
     consents.allow(an_offer())
     assert consent(consents, "--refuse") == 0
     assert capsys.readouterr().out == f"{NAME} is refused\n"
-    assert consents.check(an_offer(), NOW).violations == [
+    assert why_no_consent(consents.check(an_offer(), NOW)) == [
         "the data owner has refused this training"
     ]
 
@@ -321,7 +324,7 @@ def test_outputs_that_left_are_counted(consents: FileConsentStore) -> None:
     sent = document_of(consents)["status"]["sent"]
     assert sent.pop("training") == an_offer().task.uid
     assert sent == {"updates": 2, "bytes": 150, "last": "2028-01-24T00:00:00Z"}
-    assert consents.check(an_offer(), NOW).violations == []
+    assert why_no_consent(consents.check(an_offer(), NOW)) == []
 
 
 def test_an_answer_on_the_terminal_does_not_replace_a_newer_answer(consents, monkeypatch, capsys):
@@ -357,8 +360,8 @@ def test_a_site_signs_for_the_roster_that_it_has_accepted(tmp_path) -> None:
     ):
         consents = FileConsentStore(tmp_path / f"{own}{says}"[:50], allow_all=True, roster=own)
         answer = consents.check(offer, NOW)
-        assert answer.violations == []
-        assert len(answer.unmet) == (says is not None)
-        assert all(one.startswith(says) for one in answer.unmet)
+        assert why_no_consent(answer) == []
+        assert len(why_not_ready(answer)) == (says is not None)
+        assert all(one.startswith(says) for one in why_not_ready(answer))
         state = document_of(consents)["status"]["state"]
         assert state == ("Allowed" if says is None else "Asked")

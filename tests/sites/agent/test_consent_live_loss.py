@@ -8,7 +8,9 @@ import yaml
 
 from fedoperator.api.consent import MetricsFilter, RequestContext
 from fedoperator.cli import main
+from fedoperator.common.errors import FieldError
 from fedoperator.owner import actions as ui
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.form import request_form
 from fedoperator.owner.state.reader import FolderReader
 from fedoperator.sites.records.audit import decisions, sentences
@@ -48,7 +50,7 @@ def allow_on_the_page(site: Site, **typed: str) -> None:
     values = {field.name: field.value for field in form.fields}
     assert typed.keys() <= values.keys()
     hidden = {"name": NAME, "training": form.training, "shown": form.shown}
-    ui.Site(site.consents, FolderReader(site.root)).allow(hidden | values | typed)
+    ui.Actions(FolderSite(site.root), FolderReader(site.root)).allow(hidden | values | typed)
 
 
 def test_it_is_off_by_default_and_leaves_no_trace_once_it_is_off_again(site, capsys) -> None:
@@ -104,7 +106,7 @@ def test_an_older_agent_or_crd_never_gets_the_field(site: Site, capsys) -> None:
     yaml_file.update(site.consents.folder / f"{NAME}.yaml", status=older)
     assert consent(site, "--live-loss") == 1
     assert "upgrade the site" in capsys.readouterr().err
-    with pytest.raises(request_form.FieldError, match="upgrade the site") as raised:
+    with pytest.raises(FieldError, match="upgrade the site") as raised:
         allow_on_the_page(site, **{"live-loss": "on"})
     assert raised.value.field == "live-loss"
     assert read_spec(site) == {}

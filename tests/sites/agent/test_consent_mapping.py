@@ -23,6 +23,7 @@ from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 from fedoperator.sites.records.trial import findings
 from fedtrain.contract import RECIPES
 from fedtrain.recipes.training.settings import parse_arguments
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
@@ -83,7 +84,7 @@ def test_the_recipe_reads_the_owners_columns_and_labels(consents, run, trial_sec
     consents.check(offer := a_recipe(data=data), NOW)
     assert consent(consents, *FLAGS, "--map-label=$(HOME) $$=skin") == 0
     decision = consents.check(offer, NOW)
-    assert not [*decision.violations, *decision.unmet]
+    assert not [*why_no_consent(decision), *why_not_ready(decision)]
     words = run(replace(offer, trial_seconds=trial_seconds), decision.consent.spec.give)
     read = parse_arguments(CLASSIFIER, words)
     assert sorted(read.column) == sorted((columns | {"text": "Befund"}).items())
@@ -139,19 +140,19 @@ def test_the_mapping_outlasts_a_changed_request_and_grows_until_it_is_reset(cons
 def test_only_the_owner_gives_up_what_no_longer_fits(consents, capsys, offer, unmet, left) -> None:
     assert consent(consents, *FLAGS) == 0
     consents.allow_all = True
-    assert list(consents.check(offer, NOW).unmet) == [unmet]
+    assert list(why_not_ready(consents.check(offer, NOW))) == [unmet]
     capsys.readouterr()
     assert consent(consents) == 0
     assert "Haut as skin, which would be removed" in " ".join(capsys.readouterr().out.split())
     assert read_give(consents) == left
-    assert not consents.check(offer, NOW).unmet
+    assert not why_not_ready(consents.check(offer, NOW))
 
 
 def test_a_command_without_room_for_the_mapping_waits(consents) -> None:
     assert consent(consents, *FLAGS) == 0
     consents.allow_all = True
     full = a_recipe(CLASSIFIER, *["--files=a"] * 254)
-    assert list(consents.check(full, NOW).unmet) == [recipe_command.TOO_LONG]
+    assert list(why_not_ready(consents.check(full, NOW))) == [recipe_command.TOO_LONG]
 
 
 @pytest.mark.parametrize(
@@ -217,7 +218,7 @@ def test_the_owners_encoding_replaces_the_trainings_until_it_is_reset(consents, 
     ):
         assert consent(consents, *flags) == 0
         decision = consents.check(offer, NOW)
-        assert not [*decision.violations, *decision.unmet]
+        assert not [*why_no_consent(decision), *why_not_ready(decision)]
         assert parse_arguments(CLASSIFIER, run(offer, decision.consent.spec.give)).encoding == used
         assert f"Encoding {used}" in show_request(consents, offer)
 

@@ -31,6 +31,7 @@ from fedoperator.sites.records.consent import earlier, prompt, specs, yaml_file
 from fedoperator.sites.records.consent.recipe_command import NOT_A_RECIPE, RecipeCommand
 from fedtrain.contract import HUB_ENV
 from fedtrain.recipes.training.settings import parse_arguments
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import BASE, NOW, an_offer
 
@@ -150,7 +151,7 @@ def test_a_command_that_could_evade_the_answer_waits_even_with_yes(consents, mon
     assert RecipeCommand.parse(offer.trainer) is None
     consents.allow_all = True
     decision = consents.check(offer, NOW)
-    assert (list(decision.violations), list(decision.unmet)) == ([], [NOT_A_RECIPE])
+    assert (list(why_no_consent(decision)), list(why_not_ready(decision))) == ([], [NOT_A_RECIPE])
 
 
 def test_the_owner_is_told_before_a_script_replaces_the_recipe(consents, monkeypatch, capsys):
@@ -161,7 +162,7 @@ def test_the_owner_is_told_before_a_script_replaces_the_recipe(consents, monkeyp
     assert "its script decides" in capsys.readouterr().err
     assert consent(consents) == 0
     assert "mrn identifies a person would no longer" in " ".join(capsys.readouterr().out.split())
-    assert not consents.check(script, NOW).unmet
+    assert not why_not_ready(consents.check(script, NOW))
 
 
 @pytest.mark.parametrize(
@@ -177,7 +178,7 @@ def test_saying_yes_does_not_answer_the_question(consents, monkeypatch, capsys, 
     assert consent(consents) == 0
     assert consents.read(NAME).spec.give.person == person
     assert consents.read(NAME).status.asked.args == list(VISITS)
-    assert not consents.check(a_recipe(*VISITS), NOW).violations
+    assert not why_no_consent(consents.check(a_recipe(*VISITS), NOW))
 
 
 def test_the_answer_outlasts_a_new_suggestion(consents, monkeypatch) -> None:
@@ -217,7 +218,7 @@ def test_an_unattended_yes_follows_the_arguments_and_says_so(
         answers(monkeypatch, "y\n")
         assert consent(consents) == 0
     decision = consents.check(a_recipe(*VISITS), NOW)
-    assert not decision.violations
+    assert not why_no_consent(decision)
     assert decision.consent.spec.give.person is None
     said = " ".join(capsys.readouterr().out.split())
     assert "the column visit_id identifies a person" in said
@@ -310,7 +311,7 @@ def test_an_unattended_yes_neither_keeps_nor_drops_the_answer_for_another_recipe
     answers(monkeypatch, "y\n")
     assert consent(consents, "--one-record-per-person") == 0
     consents.allow_all = True
-    assert consents.check(a_tagger(), NOW).violations
+    assert why_no_consent(consents.check(a_tagger(), NOW))
     assert "was for another recipe" in show_request(consents, a_tagger())
 
 

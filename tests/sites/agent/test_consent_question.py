@@ -18,6 +18,7 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records.consent import layout, prompt, specs
 from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import Role
+from tests.support.sites.blocker_lines import why_no_consent
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 
@@ -133,7 +134,7 @@ def test_the_answer_can_name_the_data_folder(consents, tmp_path, monkeypatch, ca
     assert "is not a folder" in said
     assert said.count("Allow? [y/N]") == 3
     assert consents.read(NAME).spec.give.env == {"DATA": str(data)}
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
 
 
 @pytest.mark.parametrize("allow_all", [False, True])
@@ -146,7 +147,7 @@ def test_a_new_training_is_said_to_keep_the_data(
     assert "earlier training" not in rows_of(question(consents, an_offer(args=["x"])))["Data"]
     capsys.readouterr()
     new, consents.allow_all = an_offer({"uid": "5f0c1d2e-0000"}), allow_all
-    if consents.check(new, NOW).violations:
+    if why_no_consent(consents.check(new, NOW)):
         consents.prompt(new)
     said = " ".join(capsys.readouterr().out.replace("\\\n" + " " * 14, "").split())
     assert f"{tmp_path}, kept from an earlier training" in said

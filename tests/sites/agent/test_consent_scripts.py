@@ -11,6 +11,7 @@ from fedoperator.cli import main
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records.consent.script_digests import SCRIPTS_CHANGED, SiteScripts
 from tests.support.sites.agent import SCRIPT, Agent, agent, over, reason
+from tests.support.sites.blocker_lines import why_no_consent
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, a_consent, an_offer
 from tests.support.tiers import for_release
@@ -31,26 +32,29 @@ def test_a_changed_script_is_asked_for_again(consents, tmp_path, monkeypatch, ca
     consents.check(an_offer(), NOW)
     answers(monkeypatch, "y\ny\n")
     consents.prompt(an_offer())
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
     (tmp_path / "train.py").write_text("second")
-    assert consents.check(an_offer(), NOW).violations == [SCRIPTS_CHANGED, "train.py has changed"]
+    assert why_no_consent(consents.check(an_offer(), NOW)) == [
+        SCRIPTS_CHANGED,
+        "train.py has changed",
+    ]
     consents.prompt(an_offer())
     assert "train.py has changed" in capsys.readouterr().out
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
 
 
 def test_a_change_while_the_question_is_open_is_not_allowed_unseen(consents, tmp_path, monkeypatch):
     consents.check(an_offer(), NOW)
     monkeypatch.setattr("builtins.input", lambda _: (tmp_path / "a.py").touch() or "y")
     consents.prompt(an_offer())
-    assert consents.check(an_offer(), NOW).violations == [SCRIPTS_CHANGED, "a.py is new"]
+    assert why_no_consent(consents.check(an_offer(), NOW)) == [SCRIPTS_CHANGED, "a.py is new"]
 
 
 def test_a_consent_without_digests_stays_valid(consents, tmp_path) -> None:
     consents.save(NAME, a_consent().spec)
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
     (tmp_path / "train.py").write_text("second")
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
 
 
 def test_yes_accepts_a_change_without_stopping_a_running_task(consents, tmp_path) -> None:
@@ -58,7 +62,7 @@ def test_yes_accepts_a_change_without_stopping_a_running_task(consents, tmp_path
     before = consents.check(an_offer(), NOW).consent.spec.allow.scripts
     (tmp_path / "train.py").write_text("second")
     decision = consents.check(an_offer(), NOW, is_newest=False)
-    assert not decision.violations
+    assert not why_no_consent(decision)
     assert decision.consent.spec.allow.scripts["train.py"] != before["train.py"]
 
 
@@ -69,7 +73,7 @@ def test_the_folder_of_the_answer_is_data(consents, tmp_path, monkeypatch) -> No
     answers(monkeypatch, f"y {tmp_path / 'data'}\n")
     consents.prompt(an_offer())
     (tmp_path / "data/export.py").write_text("second")
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
 
 
 def test_a_script_in_the_data_folder_stays_covered(consents, tmp_path, monkeypatch) -> None:
@@ -80,7 +84,7 @@ def test_a_script_in_the_data_folder_stays_covered(consents, tmp_path, monkeypat
     consents.check(offer, NOW)
     answers(monkeypatch, f"y {tmp_path / 'study'}\n")
     consents.prompt(offer)
-    assert not consents.check(offer, NOW).violations
+    assert not why_no_consent(consents.check(offer, NOW))
 
 
 def test_the_coordinator_cannot_declare_code_to_be_data(consents, tmp_path) -> None:
@@ -93,7 +97,7 @@ def test_the_coordinator_cannot_declare_code_to_be_data(consents, tmp_path) -> N
 def test_a_file_name_that_is_not_utf8_can_be_allowed(consents, tmp_path) -> None:
     (tmp_path / os.fsdecode(b"\xff\n.py")).touch()
     consents.allow_all = True
-    assert not consents.check(an_offer(), NOW).violations
+    assert not why_no_consent(consents.check(an_offer(), NOW))
     assert len(consents.read(NAME).spec.allow.scripts) == 2
 
 

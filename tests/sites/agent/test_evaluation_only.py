@@ -11,9 +11,9 @@ from fedoperator.sites.agent.check.checks import Checks
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records.consent import prompt, specs
-from fedoperator.sites.records.consent.coverage import find_violations
 from fedoperator.sites.records.results import lines
 from fedtrain.contract import Role
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.consent_answers import NAME
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
@@ -42,7 +42,7 @@ def agree(tmp_path, offer):
 def test_the_consent_covers_only_the_initial_model_and_evaluations(tmp_path, first, budget):
     consent, question = agree(tmp_path, an_offer({"role": first, "budget": budget}))
     offers = {role: an_offer({"role": role, "budget": budget}) for role in Role}
-    covered = {role for role, offer in offers.items() if not find_violations(consent, offer, NOW)}
+    covered = {role for role, offer in offers.items() if not list_uncovered(consent, offer, NOW)}
     assert covered == {Role.INIT, Role.EVALUATE}
     assert "none that train on your data" in question
     assert "updates of" not in question
@@ -78,4 +78,4 @@ def test_only_a_recipe_may_fine_tune_for_steps_under_a_consent_to_epochs(command
             {"parameters": {"steps": 5}, "role": Role.PERSONALIZE},
         )
     )
-    assert (find_violations(a_consent(train), tune, NOW) == []) == is_covered
+    assert (list_uncovered(a_consent(train), tune, NOW) == []) == is_covered

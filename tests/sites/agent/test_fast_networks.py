@@ -14,8 +14,10 @@ from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
 from fedoperator.sites.records.consent import allowlist, request_text
-from fedoperator.sites.records.consent.coverage import Consent, find_violations
+from fedoperator.sites.records.consent.blockers import list_lines
+from fedoperator.sites.records.consent.coverage import Consent
 from tests.support.resources.fast_network import FAST
+from tests.support.sites.blocker_lines import list_uncovered, why_no_consent, why_not_ready
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
 pytestmark = pytest.mark.promise
@@ -45,8 +47,8 @@ def list_unmet(folder, consent: Consent, listed: Consent, *, is_on: bool) -> lis
         namespace, RunDir(folder), chart=ChartSettings(has_fast_networks=is_on)
     )
     decision = store.check(an_offer(), NOW, is_newest=False)
-    assert not decision.violations
-    return list(decision.unmet)
+    assert not why_no_consent(decision)
+    return list(why_not_ready(decision))
 
 
 @each_owner_field
@@ -54,7 +56,7 @@ def test_a_coordinator_cannot_ask_for(field):
     offer = an_offer(**{field: OWN[field]})
     with pytest.raises(InvalidOffer, match="the site decides this"):
         Offer.from_document(offer.to_document())
-    assert "a consent cannot allow this field" in find_violations(giving(**FAST), offer, NOW)[0]
+    assert "a consent cannot allow this field" in list_uncovered(giving(**FAST), offer, NOW)[0]
 
 
 @each_field
@@ -77,7 +79,7 @@ def test_without_the_charts_value_not_even_a_trial_starts_with(field):
 @each_owner_field
 def test_a_site_without_kubernetes_refuses(field, tmp_path):
     store = FileConsentStore(tmp_path / "consents")
-    (message,) = store.list_unmet(an_offer(), giving(**{field: OWN[field]}).spec.give)
+    (message,) = list_lines(store.check_site(an_offer(), giving(**{field: OWN[field]}).spec.give))
     assert "need Kubernetes" in message
 
 

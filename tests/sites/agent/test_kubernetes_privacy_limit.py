@@ -8,7 +8,7 @@ import pytest
 from fedoperator.api.consent import SiteSettings
 from fedoperator.cli import main
 from fedoperator.client.kube import KubeClient
-from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.sites.records.consent import specs
 from fedtrain.contract import ParticipantTask
 from tests.support.sites.cluster_agent import IMAGE, NAME, TRAIN, agent, coordinator
@@ -29,7 +29,7 @@ async def test_work_needs_a_budget_and_an_update_needs_its_line_in_the_sites_led
     await agent.told(unbounded, "SiteNotReady")
     assert "0.00 of 5" in (await agent.consent())["status"]["ledgers"]["default"]
 
-    owned = ClusterConsentStore(KubeClient(agent.harness.namespace, agent.admin))
+    owned = ClusterSite(KubeClient(agent.harness.namespace, agent.admin))
     spec = specs.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC))
     give = SiteSettings.model_validate({"scratch": {"claimName": "ours"}})
     owned.save(NAME, spec.model_copy(update={"give": give}))

@@ -16,7 +16,7 @@ import pytest
 from benchmarks.harness.coordinator import receipt_of
 from fedoperator.api.consent import ConsentSpec, SiteSettings
 from fedoperator.client.kube import ApiError, KubeClient
-from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.labels import RESIDENT_LABEL
 from fedoperator.sites.agent import actions
@@ -93,7 +93,7 @@ class Site:
 
     def __init__(self, agent: ClusterAgent) -> None:
         self.agent, self.model = agent, agent.coordinator.model()
-        self.owned = ClusterConsentStore(KubeClient(agent.harness.namespace, agent.admin))
+        self.owned = ClusterSite(KubeClient(agent.harness.namespace, agent.admin))
 
     def offer(self, number: int, **changes: Any) -> Offer:
         given = {"image": IMAGE, "resident": True, **changes}

@@ -8,7 +8,7 @@ import pytest
 from benchmarks.harness.coordinator import coordinating
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.client.kube import KubeClient
-from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.resources.labels import OFFER_ANNOTATION
 from tests.support.sites.cluster_agent import (
     IMAGE,
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.apiserver, pytest.mark.promise]
 
 
 async def change_consent(agent: ClusterAgent, how: str) -> None:
-    owned = ClusterConsentStore(KubeClient(agent.harness.namespace, agent.admin))
+    owned = ClusterSite(KubeClient(agent.harness.namespace, agent.admin))
     consent = owned.read(NAME)
     if how == "delete":
         await withdraw(agent)

@@ -9,11 +9,12 @@ import pytest
 
 from fedoperator.api.consent import SiteSettings
 from fedoperator.cli.main import main
-from fedoperator.owner import own_site
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.page import privacy as privacy_section
 from fedoperator.owner.state import records
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.ledger import location, overview
 from fedtrain.contract import Role
 from tests.support.sites.ledger_site import site
@@ -49,7 +50,7 @@ def lose(site, name=""):
 
 def explain_wait(site, **changes):
     work = offer(**{"budget": BUDGET, **changes})
-    return "; ".join(privacy_ledgers.check_start(site.folder, work, site.given))
+    return "; ".join(list_lines(privacy_ledgers.check_start(site.folder, work, site.given)))
 
 
 def paste(message, verb):
@@ -57,7 +58,7 @@ def paste(message, verb):
 
 
 def render_page(site):
-    found = own_site.read_folder(site.root), records.Records(site.root)
+    found = FolderSite(site.root).take_snapshot(), records.Records(site.root)
     return str(privacy_section.render(records.describe_site(*found, {}, is_live=False)))
 
 

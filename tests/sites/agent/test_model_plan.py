@@ -11,7 +11,9 @@ from fedoperator.sites.agent.models.catch_up import NO_PATCHES, TOO_FAR_BEHIND
 from fedoperator.sites.agent.models.patches import PatchPlan
 from fedoperator.sites.agent.models.unfinished_downloads import Download
 from fedoperator.sites.agent.steps import Action, TaskState, next_step
+from fedoperator.sites.records.consent import blockers
 from fedtrain.contract import MANIFEST_FILE, Role
+from tests.support.sites.blocker_lines import NO_SCRATCH
 from tests.support.sites.offers import an_offer
 
 TASK = OfferedTask(
@@ -92,5 +94,9 @@ def test_it_is_no_setback_to_drop_patches_or_an_empty_download() -> None:
 def test_a_model_is_planned_only_for_a_task_that_may_start_and_lacks_it() -> None:
     state = TaskState(offered=TASK, stock=Stock(earlier={ROUND_2: 900}))
     assert (next_step(state).action, next_step(state).model) == (Action.FETCH, ModelPlan(ROUND_2))
-    for change in ({"violations": ["no"]}, {"unmet": ["no scratch"]}, {"has_model": True}):
+    for change in (
+        {"blockers": [blockers.UNANSWERED]},
+        {"blockers": [NO_SCRATCH]},
+        {"has_model": True},
+    ):
         assert next_step(replace(state, **change)).model is None

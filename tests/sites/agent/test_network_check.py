@@ -14,7 +14,8 @@ from fedoperator.owner.form import request_form
 from fedoperator.owner.page import terms
 from fedoperator.sites.agent.network import probe
 from fedoperator.sites.records.consent import request_text
-from fedoperator.sites.records.consent.coverage import Consent, find_violations
+from fedoperator.sites.records.consent.coverage import Consent
+from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
 pytestmark = pytest.mark.promise
@@ -73,7 +74,7 @@ def test_a_request_on_a_cluster_warns_unless_policies_are_enforced(verdict, is_t
     assert ("the script can send" in rows["Network"]) == (verdict != "Enforced")
     assert (terms.label_network(report).tone == "good") == (verdict == "Enforced")
     assert "Network" not in dict(request_text.list_rows(consent, consent.spec))
-    assert not find_violations(consent, an_offer(), NOW)
+    assert not list_uncovered(consent, an_offer(), NOW)
 
 
 def test_a_form_is_outdated_by_another_verdict_but_not_by_another_check():

@@ -6,6 +6,7 @@ from pathlib import Path
 from fedoperator.resources.metadata import Object
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from tests.support.sites.blocker_lines import why_no_consent
 from tests.support.sites.offers import NOW, a_consent, an_offer
 
 
@@ -32,7 +33,7 @@ def test_a_dropped_field_is_not_written_again_until_the_consent_changes(tmp_path
     namespace = PruningNamespace(consent.to_object())
     store = ClusterConsentStore(namespace, RunDir(tmp_path))
     for seconds in range(3):
-        assert not store.check(offer, NOW + timedelta(seconds=seconds)).violations
+        assert not why_no_consent(store.check(offer, NOW + timedelta(seconds=seconds)))
     assert namespace.writes == 1
 
     stored = namespace.consents[consent.name]

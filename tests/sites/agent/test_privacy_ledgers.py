@@ -21,12 +21,14 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent, build_request
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain import contract
 from fedtrain.contract import Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
+from tests.support.sites.blocker_lines import why_no_consent
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
 from tests.support.sites.privacy_limits import BUDGET, folder, lacks, offer, privacy, withheld
@@ -125,16 +127,16 @@ def test_a_limit_waits_for_the_ledgers_that_earlier_trainings_left_on_other_clai
     old = replace(old, status=old.status_after_upload(1, NOW))
     work = offer(budget=BUDGET)
     privacy("limit", 20, "--folder", folder.root / "scratch")
-    assert privacy_ledgers.check_start(folder, work, give("new"), [old])
-    assert not privacy_ledgers.check_start(folder, work, give("old"), [old])
-    assert not privacy_ledgers.check_start(folder, before, give("new"), [old])
+    assert list_lines(privacy_ledgers.check_start(folder, work, give("new"), [old]))
+    assert not list_lines(privacy_ledgers.check_start(folder, work, give("old"), [old]))
+    assert not list_lines(privacy_ledgers.check_start(folder, before, give("new"), [old]))
     successor = offer(budget=BUDGET, uid="0b0b0b0b-next")  # of the same name, so it resets `sent`
     renewed = replace(old, spec=old.spec.replace(allow=build_request(successor)))
     renewed = renewed.with_request(successor, NOW, [])
     assert renewed.status.sent.updates == 0
-    assert privacy_ledgers.check_start(folder, work, give("new"), [renewed])
+    assert list_lines(privacy_ledgers.check_start(folder, work, give("new"), [renewed]))
     shutil.copytree(RELEASED, folder.root / "scratch" / "old" / "privacy")
-    assert not privacy_ledgers.check_start(folder, work, give("new"), [old])
+    assert not list_lines(privacy_ledgers.check_start(folder, work, give("new"), [old]))
 
 
 def test_the_question_shows_what_is_spent(
@@ -202,4 +204,4 @@ def test_an_open_question_ends_when_it_is_answered_elsewhere(
             asking.join(20)
             monkeypatch.undo()
     os.close(keyboard)
-    assert not consents.check(offer(), NOW).violations
+    assert not why_no_consent(consents.check(offer(), NOW))

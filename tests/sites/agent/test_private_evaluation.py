@@ -9,6 +9,7 @@ from fedoperator.rounds.observed import Problem, WorkloadState
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.steps import NextStep, TaskState, next_step
+from fedoperator.sites.records.consent import blockers
 from fedtrain.contract import Receipt, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
@@ -62,7 +63,13 @@ def test_no_report_says_how_its_workload_fares_even_if_the_budget_is_dropped_lat
         is_well = state in (WorkloadState.READY, WorkloadState.SUCCEEDED)
         problem = None if is_well else Problem(reason="OutOfMemory", message="")
         workload = replace(CHILD, key=work.key, state=state, problem=problem)
-        return next_step(TaskState(offered=OfferedTask(offer=work), workload=workload, unmet=unmet))
+        return next_step(
+            TaskState(
+                offered=OfferedTask(offer=work),
+                workload=workload,
+                blockers=[blockers.build(blockers.Reason.NO_BUDGET, one) for one in unmet],
+            )
+        )
 
     assert decide(WorkloadState.PENDING, BUDGET) == decide(WorkloadState.READY, BUDGET)
     assert decide(WorkloadState.FAILED, BUDGET) == decide(WorkloadState.SUCCEEDED, BUDGET)

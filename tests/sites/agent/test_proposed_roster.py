@@ -1,21 +1,25 @@
 """An invited site runs nothing, even with --yes, until its owner has accepted a sound roster."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import proposed_roster
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.support.sites.blocker_lines import why_not_ready
 from tests.support.sites.offers import NOW, an_offer
 
 pytestmark = pytest.mark.promise
 
 OWN, NORTH, SOUTH = (SecretKey.generate(name) for name in ("hospital-a", "north", "south"))
+SITE = FolderSite(Path())  # a consent says where the identity is
 
 
 def a_roster(*keys):
@@ -43,28 +47,28 @@ def ask(tmp_path):
 
 def test_the_fingerprint_of_the_others_accepts_a_roster_and_a_change_is_shown(ask):
     decision = ask(HONEST)
-    assert decision.unmet
-    assert proposed_roster.review(decision.consent, None).others == ["north", "south"]
-    proposed_roster.accept(decision.consent, None, " ".join(HONEST.fingerprint.upper()))
+    assert why_not_ready(decision)
+    assert proposed_roster.review(decision.consent, SITE).others == ["north", "south"]
+    proposed_roster.accept(decision.consent, SITE, " ".join(HONEST.fingerprint.upper()))
     decision = ask(HONEST)
-    assert not decision.unmet
-    assert proposed_roster.review(decision.consent, None) is None
+    assert not why_not_ready(decision)
+    assert proposed_roster.review(decision.consent, SITE) is None
 
     decision = ask(a_roster(OWN, NORTH, SecretKey.generate("south"), SecretKey.generate("east")))
-    assert decision.unmet
-    added, changed = proposed_roster.review(decision.consent, None).changes
+    assert why_not_ready(decision)
+    added, changed = proposed_roster.review(decision.consent, SITE).changes
     assert ("east" in added, "south" in changed) == (True, True)
 
 
 def test_a_training_without_a_roster_cannot_run_in_the_meantime(ask):
-    assert "invited to sign" in ask(None).unmet[0]
+    assert "invited to sign" in why_not_ready(ask(None))[0]
 
 
 def test_different_rosters_for_different_sites_are_refused(ask):
     forged = a_roster(OWN, NORTH, SecretKey.generate("south"))
     with pytest.raises(UsageError, match="different rosters to different sites"):
-        proposed_roster.accept(ask(forged).consent, None, HONEST.fingerprint)
-    assert ask(forged).unmet
+        proposed_roster.accept(ask(forged).consent, SITE, HONEST.fingerprint)
+    assert why_not_ready(ask(forged))
 
 
 FORGED = {
@@ -82,8 +86,8 @@ FORGED = {
 def test_a_forged_roster_has_no_fingerprint_to_read_out(ask, cause):
     roster, named = FORGED[cause], HONEST if "training" in cause else None
     consent = ask(roster, named).consent
-    review = proposed_roster.review(consent, None)
+    review = proposed_roster.review(consent, SITE)
     assert (cause in review.refusal, review.fingerprint) == (True, "")
     with pytest.raises(UsageError, match=cause):
-        proposed_roster.accept(consent, None, roster.fingerprint)
-    assert ask(roster, named).unmet
+        proposed_roster.accept(consent, SITE, roster.fingerprint)
+    assert why_not_ready(ask(roster, named))

@@ -8,6 +8,7 @@ import pytest
 from fedoperator.api.aggregation import codec_settings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.offers import a_consent, an_offer
 
 
@@ -21,8 +22,8 @@ def waits_for_scratch(tmp_path, fields, has_claim):
     namespace = SimpleNamespace(consents={consent.name: document}, allowlist=None)
     store = ClusterConsentStore(namespace, RunDir(tmp_path))
     decision = store.check(offer, datetime.now(UTC), is_newest=False)
-    assert not decision.violations
-    return any("--scratch" in line for line in decision.unmet)
+    assert not why_no_consent(decision)
+    return any("--scratch" in line for line in why_not_ready(decision))
 
 
 @pytest.mark.parametrize("has_claim", [False, True])

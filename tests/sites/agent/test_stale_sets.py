@@ -68,7 +68,7 @@ class Site:
             client=Mock(start_poll=lambda *_: Future(), start_write=lambda *_, **__: Future()),
             consents=Mock(
                 check=lambda *_, **__: ConsentDecision(consent=Mock()),
-                answer_command=lambda _: "",
+                flags="",
                 read_all=dict,
             ),
             terminal=Mock(),

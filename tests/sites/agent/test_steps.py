@@ -15,7 +15,9 @@ from fedoperator.protocol.offers import Progress
 from fedoperator.rounds.observed import AttemptKey, Failure, Problem, WorkloadState, WorkloadStatus
 from fedoperator.sites.agent import steps
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState, next_step
+from fedoperator.sites.records.consent import blockers
 from fedtrain.contract import Exit, Role
+from tests.support.sites.blocker_lines import NO_SCRATCH
 from tests.support.sites.workload_status import CHILD
 
 
@@ -45,7 +47,7 @@ class Site:
         return next_step(
             TaskState(
                 offered=OfferedTask(state=self.known.state) if self.is_wanted else None,
-                violations=() if self.allows else ("nobody has allowed this",),
+                blockers=() if self.allows else [blockers.UNANSWERED],
                 is_refused=self.refuses,
                 has_model=self.has_model,
                 workload=self.running or self.ended,
@@ -323,7 +325,7 @@ TestHostileSite = HostileSite.TestCase
 
 
 def test_work_waits_while_the_site_lacks_something() -> None:
-    step = next_step(TaskState(offered=OfferedTask(), has_model=True, unmet=("no scratch",)))
+    step = next_step(TaskState(offered=OfferedTask(), has_model=True, blockers=[NO_SCRATCH]))
     assert step.action is Action.WAIT
     assert step.progress == Progress(reason="SiteNotReady", message="no scratch")
 

@@ -13,6 +13,7 @@ from fedoperator.api.consent import RequestContext
 from fedoperator.cli import main
 from fedoperator.client.kube import KubeClient
 from fedoperator.owner import proposed_roster
+from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.protocol import keys
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.agent import joining
@@ -66,7 +67,9 @@ def join_all(gateway, kubectl, tmp_path, capsys):
     consent = a_consent(an_offer({"roster": fingerprint}))
     context = RequestContext(proposed_roster=gateway.ask(*request).json["text"])
     consent = consent.with_status(asked=consent.spec.allow, context=context)
-    proposed_roster.accept(consent, KubeClient(away, str(kubectl.kubeconfig), None), fingerprint)
+    proposed_roster.accept(
+        consent, ClusterSite(KubeClient(away, str(kubectl.kubeconfig), None)), fingerprint
+    )
     accepted = read_secret("fedtrain-identity", "roster.json")
     assert roster_terms.read_fingerprint(accepted) == fingerprint
 

@@ -15,7 +15,7 @@ from fedoperator.cli.main import main
 from fedoperator.client.kube import KubeClient
 from fedoperator.client.volumes import download
 from fedoperator.owner import claim_reader
-from fedoperator.owner.cluster_store import IDENTITY_SECRET, ClusterConsentStore
+from fedoperator.owner.cluster_site import IDENTITY_SECRET, ClusterSite
 from fedoperator.owner.state.reader import ClusterReader
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import until
@@ -79,7 +79,7 @@ async def test_the_page_has_the_claim_or_says_why_not(agent, tmp_path, monkeypat
 
 async def test_a_site_that_has_joined_has_a_default_identity(agent) -> None:
     server, spec = KubeClient(agent.harness.namespace, agent.admin), a_consent().spec
-    store = ClusterConsentStore(server)
+    store = ClusterSite(server)
     assert store.add_identity(spec) == spec
     server.post(server.core_path("secrets"), {"metadata": {"name": IDENTITY_SECRET}})
     assert store.add_identity(spec).give.identity.secret_name == IDENTITY_SECRET

@@ -28,6 +28,7 @@ from fedoperator.rounds.workloads import Workload
 from fedoperator.sites.agent.steps import Action, TaskState, next_step
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedoperator.sites.gateway import liveness
+from fedoperator.sites.records.consent import blockers
 from tests.support.rounds.simulator import START, SimulatedCluster
 
 STEP = timedelta(seconds=10)
@@ -232,7 +233,7 @@ class SiteCluster(SimulatedCluster):
         )
         return TaskState(
             offered=offered,
-            violations=["no consent"] if f"consent {site.name}" in self.down else [],
+            blockers=[blockers.UNANSWERED] if f"consent {site.name}" in self.down else [],
             has_model=work.downloaded >= site.download,
             workload=workload,
             reported=site.reported.get(key),

@@ -9,7 +9,7 @@ from typing import Any, Self
 import yaml
 
 from benchmarks.harness.coordinator import PATHS, until
-from fedoperator.owner import own_site
+from fedoperator.owner import folder_kinds
 from fedoperator.protocol import keys
 from fedoperator.runtime import processes
 from fedoperator.sites.records.audit import log, verify
@@ -63,7 +63,7 @@ class Clinic:
     def start_agent(self) -> None:
         places = f"--scripts={self.scripts}", f"--out={self.out}"
         self._start("site", "run", f"http://{self._address}", "--name=north", *places)
-        until(lambda: own_site.is_agent_folder(self.out), 60)
+        until(lambda: folder_kinds.is_agent_folder(self.out), 60)
 
     def start_training(self, name: str, **spec: Any) -> subprocess.Popen[bytes]:
         """Run a training of one round with the folder `name`. By default, only north takes part."""

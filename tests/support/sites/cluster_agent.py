@@ -13,7 +13,7 @@ import pytest
 from benchmarks.harness.coordinator import PATHS, Coordinator, coordinating, receipt_of
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube import errors
-from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.sites.agent.network.probe_job import ADDRESS_ENV
 from fedoperator.sites.records.consent import coverage, specs
@@ -101,7 +101,7 @@ class ClusterAgent:
             return bool((await self.consent()).get("status", {}).get("asked") == wanted)
 
         await until(is_asked)
-        owned = ClusterConsentStore(KubeClient(self.harness.namespace, self.admin))
+        owned = ClusterSite(KubeClient(self.harness.namespace, self.admin))
         owned.save(NAME, specs.allow_spec(owned.read(NAME), datetime(2999, 1, 1, tzinfo=UTC)))
 
     async def is_in(self, state: str) -> bool:

@@ -6,11 +6,11 @@ from typing import Any
 
 from fedoperator.api import recipe
 from fedoperator.cli.commands.ui.server import ANSWERS
-from fedoperator.owner.actions import Site
+from fedoperator.owner.actions import Actions
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.state.reader import FolderReader
 from fedoperator.protocol.offers import Offer
 from fedoperator.report.forms import Live
-from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.offers import an_offer
 from tests.support.sites.owner_page import read_text
 from tests.support.sites.privacy_limits import BUDGET
@@ -44,7 +44,7 @@ class OwnerPage:
     """A newly started server for the agent's folder `root`."""
 
     def __init__(self, root: Path) -> None:
-        self.server = Site(FileConsentStore(root / "consents"), FolderReader(root))
+        self.server = Actions(FolderSite(root), FolderReader(root))
 
     def render(self) -> str:
         return self.server.render(Live(root="/"))

@@ -12,6 +12,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records import storage
+from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.offers import NOW, an_offer
 
 BUDGET = {"epsilon": 3, "delta": 1e-5, "rounds": 5}
@@ -37,8 +38,8 @@ def privacy(*words: object) -> None:
 def lacks(folder: RunDir, work: Offer) -> list[str]:
     """What keeps the work from starting at an agent that was started with --yes."""
     answer = FileConsentStore(folder.root / "consents", allow_all=True).check(work, NOW)
-    assert not answer.violations
-    return list(answer.unmet)
+    assert not why_no_consent(answer)
+    return list(why_not_ready(answer))
 
 
 def withheld(folder: RunDir, work: Offer) -> str | None:

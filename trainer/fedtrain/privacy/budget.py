@@ -268,8 +268,8 @@ def _check_history(task: ParticipantTask, accepted: tuple[int, int] | None, know
         raise DataError(BUDGET_SPENT, message)
     if accepted is not None:
         current = gaps.build_current(task, {task.participant: accepted})
-        for message in gaps.explain([current], task.participant, known, [known]):
-            raise DataError("LedgerMissing", message)
+        for gap in gaps.find([current], task.participant, known, [known]):
+            raise DataError("LedgerMissing", gap.message)
 
 
 def check_earlier(task: ParticipantTask, root: Path) -> None:
@@ -283,8 +283,8 @@ def check_earlier(task: ParticipantTask, root: Path) -> None:
     with _ledger_errors(task):
         if earlier := read_spending(schema or ""):
             known = ledger.read(_require_ledger(task))
-            for message in gaps.explain(earlier, task.participant, known, known.site):
-                raise DataError("LedgerMissing", message)
+            for gap in gaps.find(earlier, task.participant, known, known.site):
+                raise DataError("LedgerMissing", gap.message)
 
 
 def draw_noise(deviation: float) -> float:

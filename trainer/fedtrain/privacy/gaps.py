@@ -7,7 +7,7 @@ answer from a task's copy of the ledger.
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fedtrain.contract import ParticipantTask
@@ -18,6 +18,18 @@ from fedtrain.privacy.ledger_files import OTHER_PEOPLE_FILE
 
 _UNKNOWN_MINIMUM = 10**12
 """So many participants that a share of the noise bounds nothing, as befits an unknown share."""
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """What a ledger lacks of one training of `participant`, in a `message` with the remedies.
+
+    chargeable: the training, if the ledger has no round of it, so that its whole budget must count.
+    """
+
+    participant: str
+    message: str
+    chargeable: PrivateTraining | None = None
 
 
 def build_current(task: ParticipantTask, accepted: Mapping[str, Sequence[int]]) -> PrivateTraining:
@@ -32,14 +44,14 @@ def build_current(task: ParticipantTask, accepted: Mapping[str, Sequence[int]]) 
     )
 
 
-def explain(
+def find(
     trainings: Iterable[PrivateTraining],
     participant: str,
     known: Ledger,
     parts: Sequence[Ledger],
     lost: Limit | None = None,
-) -> Iterator[str]:
-    """A message with the remedies for each training that the participant's ledger `known` lacks.
+) -> Iterator[Gap]:
+    """A gap for each training that the participant's ledger `known` lacks.
 
     parts: the ledgers in which its updates may be. lost: the owner's limit, if the ledger is known
     to lack it. Raises LedgerError and OSError.
@@ -60,13 +72,15 @@ def explain(
             what = "may have taken part in"
         fault = f"{participant} {what} {training.name}, but its ledger has no record of it"
         if begun := [folder for one, folder in sent if one.uid == uid and one.round <= last[0]]:
-            yield (
+            yield Gap(
+                participant,
                 f"{fault}; if the ledger is from a backup, add the missing rounds with `fedtrain "
                 f"privacy recover {uid} --round {last[0]} --attempt {last[1]} "
-                f"--folder {shlex.quote(str(begun[0]))}`"
+                f"--folder {shlex.quote(str(begun[0]))}`",
             )
         elif (uid, participant) not in read_other_people(locate_answers(known.folder)):
-            yield f"{fault}; {_list_remedies(training, participant, known, lost)}"
+            remedies = _list_remedies(training, participant, known, lost)
+            yield Gap(participant, f"{fault}; {remedies}", training)
 
 
 def advise_limit(known: Ledger, lost: Limit | None) -> str:

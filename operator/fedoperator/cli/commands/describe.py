@@ -7,18 +7,17 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from fedoperator.api.round import FederatedRound, TaskStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.cli import hints, parsing, private_scores, table
+from fedoperator.cli import hints, parsing, private_scores, site_flags, table
 from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import format_seconds, join_first, seconds_between
 from fedoperator.local import console
-from fedoperator.owner import own_site
 from fedoperator.report import activity, scores_table
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
@@ -35,6 +34,9 @@ from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
 from fedoperator.verdicts import by_label, direction, guarantee
 from fedtrain.contract import Role, describe_shared_noise, format_epsilon
+
+if TYPE_CHECKING:
+    from fedoperator.owner.site import Snapshot
 
 _MAX_ROUNDS = 10
 _MAX_BUDGETS = 10
@@ -56,7 +58,7 @@ def add_parser(commands: parsing.Commands) -> None:
             "At a site, show the agent, its consents, what it has sent, and its results."
         ),
     )
-    own_site.add_arguments(describe)
+    site_flags.add_arguments(describe)
     parsing.add_cluster_flags(describe)
     parsing.add_output_flag(describe)
     describe.add_argument(
@@ -70,7 +72,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    if (site := own_site.resolve(options)) is not None:
+    if (site := site_flags.resolve(options)) is not None:
         return _describe_site(site, options)
     found = training_reader.resolve(options.name, options)
     training = found.get_training()
@@ -115,13 +117,13 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _describe_site(site: own_site.Site, options: argparse.Namespace) -> int:
+def _describe_site(snapshot: "Snapshot", options: argparse.Namespace) -> int:
     from fedoperator.owner import summary
 
     if options.output == "json":
-        parsing.print_json(summary.to_json(site))
+        parsing.print_json(summary.to_json(snapshot))
     else:
-        print("\n".join(summary.summarize(site)))
+        print("\n".join(summary.summarize(snapshot)))
     return 0
 
 

@@ -9,7 +9,7 @@ from fedoperator.cli import parsing
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.owner import own_site
+from fedoperator.owner import folder_kinds
 
 DESCRIPTION = """\
 Generate an HTML report with each round's metrics and timing, which participants took part or
@@ -36,7 +36,7 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    is_site = options.name is None or own_site.is_agent_folder(Path(options.name))
+    is_site = options.name is None or folder_kinds.is_agent_folder(Path(options.name))
     name, page = _render_site(options) if is_site else _render_training(options)
     # JSON text can contain lone surrogates, which UTF-8 cannot encode.
     text = page.encode("utf-8", "replace")
@@ -68,6 +68,7 @@ def _render_training(options: argparse.Namespace) -> tuple[str, str]:
 
 def _render_site(options: argparse.Namespace) -> tuple[str, str]:
     from fedoperator.client.kube import KubeClient
+    from fedoperator.owner.cluster_site import ClusterSite
     from fedoperator.owner.page import document
     from fedoperator.owner.state.reader import ClusterReader, FolderReader
 
@@ -77,7 +78,7 @@ def _render_site(options: argparse.Namespace) -> tuple[str, str]:
     else:
         remedy = "name a training, the folder of a run or an agent, or a site's namespace with -n"
         server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)
-        if not own_site.is_site_namespace(server):
+        if not ClusterSite(server).exists():
             raise UsageError(f"namespace {server.namespace} has no site; {remedy}")
         name, reader = server.namespace, ClusterReader(server)
     with contextlib.closing(reader):

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common import escape
+from fedoperator.common.errors import FieldError
 from fedoperator.common.formatting import join_names
 from fedoperator.owner.form import data_files
 from fedoperator.owner.form.data_files import DataFiles
-from fedoperator.owner.form.request_form import COLUMN, FieldError
+from fedoperator.owner.form.request_form import COLUMN
 from fedoperator.report.forms import Field
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 

@@ -19,7 +19,7 @@ from fedoperator.api.consent import (
     RequestContext,
     SiteSettings,
 )
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import FieldError, OptionError, UsageError
 from fedoperator.owner import choices
 from fedoperator.owner.form import data_files
 from fedoperator.report.forms import Field, RequestForm
@@ -53,14 +53,6 @@ class ChangedRequestError(UsageError):
             f"the request {name} has changed since it was shown to you, so nothing was done; "
             "read it again"
         )
-
-
-class FieldError(UsageError):
-    """A mistake that the page shows beside the input `field`."""
-
-    def __init__(self, field: str, message: str) -> None:
-        super().__init__(message)
-        self.field = field
 
 
 def build(
@@ -326,5 +318,5 @@ def _split_lines(text: str) -> list[str]:
 
 def _parse_ledger(text: str) -> str:
     if mistake := check_name(text):
-        raise UsageError(f"--ledger {mistake}")
+        raise OptionError("ledger", f"{mistake}")
     return text

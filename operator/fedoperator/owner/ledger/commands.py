@@ -1,28 +1,20 @@
 """Changes a site's privacy ledger for the page, by running `fedtrain privacy` where it is."""
 
 import math
-import re
-import subprocess
-import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from fedoperator.api.base import NAME_PATTERN
-from fedoperator.client.volumes import pod_exec
-from fedoperator.common.errors import UsageError
-from fedoperator.owner import claim_reader
-from fedoperator.owner.answer import Store
-from fedoperator.owner.form.request_form import FieldError
+from fedoperator.api.base import check_name
+from fedoperator.common.errors import FieldError, UsageError
+from fedoperator.owner.site import Site
 from fedoperator.sites.records.audit import log
-from fedoperator.sites.records.consent.folder import ConsentFolder
 from fedoperator.sites.records.ledger import logged_spending
 from fedoperator.sites.records.ledger.location import Location
 
 _COMMAND = ("-P", "-m", "fedoperator.cli", "privacy")
-_ROOT_IN_POD = Path("/site")
 
 
-def set_limit(consents: Store, typed: Mapping[str, str]) -> str:
+def set_limit(site: Site, typed: Mapping[str, str]) -> str:
     """Set the limit in a form with the fields of `forms.list_limit_fields`. Raises UsageError."""
     least = _parse_number(typed.get("limit-needed", ""))
     epsilon = _parse_number(typed.get("limit", ""))
@@ -31,7 +23,7 @@ def set_limit(consents: Store, typed: Mapping[str, str]) -> str:
     if not epsilon:
         raise FieldError("limit", "the limit must be a number above 0, such as 3")
     delta = _parse_number(typed.get("limit-delta", ""))
-    run(consents, typed.get("limit-ledger", ""), "limit", str(epsilon), f"--delta={delta}")
+    site.change_ledger(typed.get("limit-ledger", ""), "limit", str(epsilon), f"--delta={delta}")
     return f"your privacy limit is epsilon {epsilon:.15g}"
 
 
@@ -44,23 +36,12 @@ def check_shown_limit(entries: Iterable[log.Entry], typed: Mapping[str, str]) ->
         raise FieldError("limit", f"{change}; answer again when the page shows that")
 
 
-def run(consents: Store, name: str, *words: str) -> None:
-    """Run `fedtrain privacy WORDS` for the ledger `name`. Raises UsageError."""
-    if not re.fullmatch(NAME_PATTERN, name):
+def build_arguments(root: Path, name: str, words: Sequence[str]) -> list[str]:
+    """Python's arguments that run `fedtrain privacy WORDS` for a site's ledger `name`. Raises
+    UsageError."""
+    if check_name(name):
         raise UsageError(f"{name[:90]!r} is not the name of a ledger")
-    root = consents.folder.parent if isinstance(consents, ConsentFolder) else _ROOT_IN_POD
-    command = [*_COMMAND, *words, f"--folder={Location(root, name).old_folder}"]
-    if isinstance(consents, ConsentFolder):
-        ran = subprocess.run([sys.executable, *command], capture_output=True, text=True)
-        if ran.returncode:
-            raise UsageError(ran.stderr.strip().rpartition("\n")[2])
-        return
-    server = consents.server.fork()
-    if not (agents := claim_reader.list_agents(server)):
-        raise UsageError(f"the agent keeps the ledger; start it in namespace {server.namespace}")
-    pod = agents[0]["metadata"]["name"]
-    with pod_exec.execute(server, pod, "agent", ["python", *command]) as stream:
-        stream.finish()
+    return [*_COMMAND, *words, f"--folder={Location(root, name).old_folder}"]
 
 
 def _parse_number(text: str) -> float:

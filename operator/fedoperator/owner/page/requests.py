@@ -47,7 +47,7 @@ def render(site: SitePage, live: Live | None) -> Raw:
 
 
 def _render_request(site: SitePage, request: Request, live: Live | None) -> Raw:
-    name, is_refused = request.form.name, request.answer == "refused"
+    name, is_refused = request.form.name, request.is_refused
     title = [
         terms.name_training(name.partition(".")[0], request.allow.training),
         widgets.badge(request.answer.capitalize(), "plain" if is_refused else "warn"),
@@ -66,7 +66,7 @@ def _render_request(site: SitePage, request: Request, live: Live | None) -> Raw:
     steps = [
         None if is_alarming else card,
         _render_missing(request, live),
-        _render_obstacles(request, live),
+        _render_blockers(request, live),
         _render_changes(request),
     ]
     return widgets.card(
@@ -209,8 +209,7 @@ def _describe_program(request: Request) -> Raw:
 
 def _describe_data(request: Request) -> Raw:
     data = " ".join(_find_rows(request, "Data"))
-    is_missing = data.startswith(("none;", "no folder"))
-    lines = ["You have not chosen any yet." if is_missing else data]
+    lines = [data if request.has_data else "You have not chosen any yet."]
     if request.is_unsaved:
         lines.append("You have chosen these settings, but not allowed them yet.")
     for label in ("Files", "Person"):
@@ -250,12 +249,12 @@ def _end(text: str) -> str:
     return text if text.endswith(".") else f"{text}."
 
 
-def _render_obstacles(request: Request, live: Live | None) -> Raw | None:
-    if not request.obstacles:
+def _render_blockers(request: Request, live: Live | None) -> Raw | None:
+    if not request.blockers:
         return None
     return widgets.notice(
         paragraph(element("strong", "This training cannot start as it is:")),
-        widgets.bullets(map(widgets.prose, request.obstacles)),
+        widgets.bullets(map(widgets.prose, request.blockers)),
         forms.render_exempt(live, request.form) if live and request.needs_exemption else None,
         tone="warn",
     )

@@ -5,7 +5,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from fedoperator.api.consent import DEFAULT_LEDGER, Permissions, RequestContext, SiteActivity
+from fedoperator.api.consent import (
+    DEFAULT_LEDGER,
+    MissingTraining,
+    Permissions,
+    RequestContext,
+    SiteActivity,
+)
 from fedoperator.api.guarantee import Exposure
 from fedoperator.report.forms import RequestForm
 from fedoperator.sites.records.consent.change import Change
@@ -14,7 +20,6 @@ from fedoperator.sites.records.consent.overview import Overview
 from fedoperator.verdicts.guarantee import Guarantee
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
-from fedtrain.contract.spending import PrivateTraining
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,7 +83,7 @@ class Request:
         is_recipe: Whether the command is one of fedtrain's own recipes.
         metrics: The names of those that may leave, or None for all.
         ledger: The name of the ledger in which it would count.
-        obstacles: Why the training cannot run even with consent.
+        blockers: Why the training cannot run even with consent.
         comparison: The headline of the `changes`, or nothing for a first request.
         kept: Which settings come from an earlier consent.
         is_unsaved: Whether the settings are those of a trial or of the form, not of a consent.
@@ -89,13 +94,15 @@ class Request:
 
     form: RequestForm
     answer: str
+    is_refused: bool
+    has_data: bool
     allow: Permissions
     context: RequestContext
     rows: Sequence[Row]
     is_recipe: bool = False
     metrics: Sequence[str] | None = None
     ledger: str = DEFAULT_LEDGER
-    obstacles: Sequence[str] = ()
+    blockers: Sequence[str] = ()
     comparison: str = ""
     changes: Sequence[Change] = ()
     kept: str = ""
@@ -103,7 +110,7 @@ class Request:
     is_unsaved: bool = False
     roster: RosterReview | None = None
     need: Need | None = None
-    missing: PrivateTraining | None = None
+    missing: MissingTraining | None = None
     needs_exemption: bool = False
     trial: Trial | None = None
 

@@ -8,7 +8,7 @@ from typing import Self
 
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
-from fedoperator.owner import own_site
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.page.values import Log, LogLine, Sent
 from fedoperator.sites.records.audit import decisions, formats, inspection, sentences, uploads
 from fedoperator.sites.records.audit.log import Entry
@@ -49,7 +49,7 @@ class Digest:
         """Verify the log in an agent's folder. Raises UsageError and OSError."""
         digest = cls()
         # The consents come first, because the agent logs a result before it counts it.
-        for consent in own_site.read_folder(root).consents:
+        for consent in FolderSite(root).take_snapshot().consents:
             sent = consent.status.sent
             digest.unlogged[consent.name] = sent.updates + (sent.earlier or 0)
         digest.verdict = inspection.check_folder(root, sink=digest._add)

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
-from fedoperator.api.consent import Permissions
+from fedoperator.api.consent import MissingTraining, Permissions
 from fedoperator.api.guarantee import Exposure
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -83,7 +83,7 @@ def find_need(
     name: str,
     ledgers: Mapping[str, Ledger],
     allow: Permissions,
-    missing: PrivateTraining | None,
+    missing: MissingTraining | None,
     lost: values.Ledger | None,
 ) -> values.Need | None:
     """The limit that the ledger `name` needs for a request, and for charging a `missing` training.
@@ -99,7 +99,8 @@ def find_need(
         return None
     limit = known.limit
     if missing is not None:
-        known = gaps.add_whole_budget(known, missing, "")
+        training = PrivateTraining(**missing.model_dump(exclude={"participant"}), accepted={})
+        known = gaps.add_whole_budget(known, training, "")
     delta = 1e-5 if limit is None else limit.delta
     present, is_own = limit.epsilon if limit else None, bool(known.owner_limits)
     if lost is not None and lost.limit is not None:

@@ -12,9 +12,11 @@ from pathlib import Path
 from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.owner import claim_reader, own_site
-from fedoperator.owner.own_site import Site
+from fedoperator.owner import claim_reader
+from fedoperator.owner.cluster_site import ClusterSite
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.page.values import SitePage
+from fedoperator.owner.site import Snapshot
 from fedoperator.owner.state.records import Records, describe_site
 from fedoperator.owner.state.requests import Draft
 from fedoperator.sites.records.audit import inspection, log
@@ -40,9 +42,9 @@ class FolderReader:
 
     def read(self, *, is_live: bool, drafts: Sequence[Draft] = ()) -> SitePage:
         """The page's values. Only those of a live page may quote a record or a script's output."""
-        site = own_site.read_folder(self._records.root)
+        snapshot = FolderSite(self._records.root).take_snapshot()
         return describe_site(
-            site, self._records, _list_checks(site), is_live=is_live, drafts=drafts
+            snapshot, self._records, _list_checks(snapshot), is_live=is_live, drafts=drafts
         )
 
     def read_log(self) -> Verdict:
@@ -79,11 +81,11 @@ class ClusterReader:
 
     def read(self, *, is_live: bool, drafts: Sequence[Draft] = ()) -> SitePage:
         """As `FolderReader.read`. Raises UsageError if the consents cannot be listed."""
-        site = own_site.read_namespace(self._server)
-        self._renew_copy(site, is_live)
+        snapshot = ClusterSite(self._server).take_snapshot()
+        self._renew_copy(snapshot, is_live)
         copy = self._copy
         records, checks = (None, {}) if copy is None else (copy.records, copy.checks)
-        page = describe_site(site, records, checks, is_live=is_live, drafts=drafts)
+        page = describe_site(snapshot, records, checks, is_live=is_live, drafts=drafts)
         gaps = list(page.gaps)
         if self._error:
             what = "cannot show" if copy is None else "may be out of date about"
@@ -112,9 +114,9 @@ class ClusterReader:
         self._thread.shutdown()  # waits, so that a running copy still deletes its pod
         self._folder.cleanup()
 
-    def _renew_copy(self, site: Site, is_live: bool) -> None:
-        checks, age = _list_checks(site), time.monotonic() - self._started
-        marks = checks, [consent.status.log for consent in site.consents]
+    def _renew_copy(self, snapshot: Snapshot, is_live: bool) -> None:
+        checks, age = _list_checks(snapshot), time.monotonic() - self._started
+        marks = checks, [consent.status.log for consent in snapshot.consents]
         is_new_trial = not self._error and self._copy is not None and self._copy.checks != checks
         interval = COPY_INTERVAL if marks != self._marks or self._error else _IDLE_INTERVAL
         if self._pending is None and (self._marks is None or is_new_trial or age >= interval):
@@ -144,9 +146,9 @@ class ClusterReader:
         return _Copy(Records(root), checks, now)
 
 
-def _list_checks(site: Site) -> dict[str, str]:
+def _list_checks(snapshot: Snapshot) -> dict[str, str]:
     """The id of each consent's last trial, if that has ended."""
-    reports = {consent.name: consent.status.check for consent in site.consents}
+    reports = {consent.name: consent.status.check for consent in snapshot.consents}
     return {name: one.id for name, one in reports.items() if one and one.state != "Running"}
 
 

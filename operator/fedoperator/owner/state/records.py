@@ -9,9 +9,10 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 from fedoperator.common.formatting import join_first
-from fedoperator.owner import own_site, summary
-from fedoperator.owner.own_site import Site
+from fedoperator.owner import folder_kinds, summary
+from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.owner.page.values import Ledger, SitePage
+from fedoperator.owner.site import Snapshot
 from fedoperator.owner.state import audit, ledgers, outcomes
 from fedoperator.owner.state.requests import Describer, Draft
 from fedoperator.sites.records.audit import log
@@ -41,7 +42,7 @@ class Records:
 
 
 def describe_site(
-    site: Site,
+    snapshot: Snapshot,
     records: Records | None,
     checks: Mapping[str, str],
     *,
@@ -49,10 +50,11 @@ def describe_site(
     drafts: Sequence[Draft] = (),
 ) -> SitePage:
     """The page, with a gap for each kind of record that cannot be read. See `Describer`."""
-    gaps = [f"The consent {name} is invalid, so it allows nothing." for name in site.errors]
+    site = snapshot.site
+    gaps = [f"The consent {name} is invalid, so it allows nothing." for name in snapshot.errors]
     if is_live:  # an error may quote the value of a variable
-        gaps = [f"{gap} {error}" for gap, error in zip(gaps, site.errors.values(), strict=True)]
-    is_copy = site.folder is not None and own_site.is_copy(site.folder.root)
+        gaps = [f"{gap} {error}" for gap, error in zip(gaps, snapshot.errors.values(), strict=True)]
+    is_copy = site.folder is not None and folder_kinds.is_copy(site.folder.root)
     gaps += [_COPY] if is_copy else []
     digest, known, history, lost = None, None, {}, {}
     if records is not None:
@@ -74,7 +76,7 @@ def describe_site(
         gaps += [f"The record of the training {path.stem} is damaged." for path in found.unreadable]
     root = None if records is None else records.root
     describer = Describer(
-        site=site,
+        snapshot=snapshot,
         root=root,
         log=digest,
         checks=checks,
@@ -84,11 +86,11 @@ def describe_site(
         drafts=drafts,
     )
     page = _describe_consents(describer, history)
-    page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(site))
+    page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(snapshot))
     page = replace(page, is_stopped=page.is_stopped and not is_copy)
     exposures = {uid: entry.exposure for uid, entry in history.items()}
     if known is not None:
-        names = dict(_list_names(site, history))
+        names = dict(_list_names(snapshot, history))
         cards = {name: ledgers.describe(name, one, names, exposures) for name, one in known.items()}
         for name, card in lost.items():
             cards[name] = replace(card, trainings=cards.get(name, card).trainings)
@@ -100,7 +102,7 @@ def describe_site(
         page = replace(page, log=replace(logged, sent=sent))
     if root is not None:
         ended = outcomes.collect(
-            root, history, None if site.server is None else site.server.namespace
+            root, history, site.server.namespace if isinstance(site, ClusterSite) else None
         )
         order = {uid: index for index, uid in enumerate(digest.totals.trainings if digest else ())}
         page = replace(page, outcomes=sorted(ended, key=lambda one: -order.get(one.uid, -1)))
@@ -108,13 +110,14 @@ def describe_site(
 
 
 def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> SitePage:
-    site, waiting, refused, running = describer.site, [], [], []
-    for consent in site.consents:
+    snapshot, site = describer.snapshot, describer.snapshot.site
+    waiting, refused, running = [], [], []
+    for consent in snapshot.consents:
         if (asked := consent.status.asked) is None:
             continue
         entry = history.get(asked.training) or Entry(name="")
-        answer, is_allowed = summary.describe_answer(consent)
-        if answer == "refused":
+        _, is_allowed = summary.describe_answer(consent)
+        if consent.is_refused:
             # Allowing a training that has succeeded still fetches its model.
             if entry.stored is None and entry.phase != "Failed":
                 refused.append(describer.describe_request(consent))
@@ -125,17 +128,17 @@ def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> Si
             running.append(describer.describe_running(consent, is_suspended=is_suspended))
         else:
             waiting.append(describer.describe_request(consent))
-    if site.server is not None:
+    if isinstance(site, ClusterSite):
         short, place = site.server.namespace, f"the namespace {site.server.namespace}"
     else:
         assert site.folder is not None
         short, place = site.folder.root.name, f"the folder {site.folder.root}"
-    participants = sorted({consent.name.partition(".")[2] for consent in site.consents})
+    participants = sorted({consent.name.partition(".")[2] for consent in snapshot.consents})
     return SitePage(
         name=escape.line(join_first(participants, 3) or short),
         place=escape.line(place),
         now=datetime.now(UTC),
-        is_stopped=site.folder is not None and not site.folder.is_locked,
+        is_stopped=site.is_stopped,
         waiting=waiting,
         refused=refused,
         running=running,
@@ -143,17 +146,17 @@ def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> Si
     )
 
 
-def _list_names(site: Site, history: Mapping[str, Entry]) -> Iterator[tuple[str, str]]:
+def _list_names(snapshot: Snapshot, history: Mapping[str, Entry]) -> Iterator[tuple[str, str]]:
     yield from ((uid, entry.name) for uid, entry in history.items())
-    for consent in site.consents:
+    for consent in snapshot.consents:
         if consent.status.asked is not None:
             yield consent.status.asked.training, consent.name.partition(".")[0]
 
 
-def _recall_ledgers(site: Site) -> list[Ledger]:
+def _recall_ledgers(snapshot: Snapshot) -> list[Ledger]:
     """What the consents say about the ledgers, for when those cannot be read."""
     said: dict[str, list[str]] = {}
-    for consent in site.consents:
+    for consent in snapshot.consents:
         for name, text in consent.status.ledgers.items():
             said.setdefault(name, []).append(f"When {consent.name} last asked for work: {text}")
     return [Ledger(name=name, summary=escape.line(" ".join(one))) for name, one in said.items()]

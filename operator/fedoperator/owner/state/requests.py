@@ -19,20 +19,19 @@ from fedoperator.api.consent import (
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.owner import proposed_roster, summary
-from fedoperator.owner.cluster_store import ClusterConsentStore
 from fedoperator.owner.form import column_menus, data_files, request_form
-from fedoperator.owner.own_site import Site
 from fedoperator.owner.page.values import Ledger, Request, RosterReview, Running, Trial
+from fedoperator.owner.site import Site, Snapshot
 from fedoperator.owner.state import audit, ledgers
 from fedoperator.report.forms import RequestForm
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.audit import formats
 from fedoperator.sites.records.audit.log import Entry
-from fedoperator.sites.records.consent import changes, earlier, request_text, roster_check
+from fedoperator.sites.records.consent import blockers, changes, earlier, request_text, roster_check
+from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.overview import Overview
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand, keep_fitting
-from fedoperator.sites.records.ledger import overview
 from fedoperator.sites.records.trial import files, findings
 from fedtrain.contract import DATA_ENV
 
@@ -62,7 +61,7 @@ class Describer:
         lost: Those that lack part of the log.
     """
 
-    site: Site
+    snapshot: Snapshot
     root: Path | None
     log: audit.Digest | None
     checks: Mapping[str, str]
@@ -72,21 +71,19 @@ class Describer:
     drafts: Sequence[Draft] = ()
 
     @property
-    def _on_cluster(self) -> bool:
-        return self.site.folder is None
+    def site(self) -> Site:
+        return self.snapshot.site
 
     def describe_request(self, consent: Consent) -> Request:
-        last = earlier.find(consent, self.site.consents)
+        last = earlier.find(consent, self.snapshot.consents)
         proposed = earlier.propose_spec(consent, last, datetime.now(UTC))
         tried = self._find_tried(consent, proposed)
         give = self._find_draft(consent) or tried or proposed.give
-        spec = proposed.replace(give=give)
-        if self.site.server is not None:
-            spec = ClusterConsentStore(self.site.server).add_identity(spec)
+        spec = self.site.add_identity(proposed.replace(give=give))
         assert spec.allow is not None
-        shown = self._add_roster(consent, spec)
-        found = changes.compare(shown, last, None if self._on_cluster else self.root, spec)
-        rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self._on_cluster)
+        shown = self.site.add_roster(consent, spec)
+        found = changes.compare(shown, last, None if self.site.on_cluster else self.root, spec)
+        rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self.site.on_cluster)
         answer, is_allowed = summary.describe_answer(consent)
         trial = self._describe_trial(consent, spec.allow)
         if trial and trial.state == "Passed" and tried and tried.to_dict() != give.to_dict():
@@ -97,6 +94,8 @@ class Describer:
             is_unsaved=give != proposed.give,
             roster=self.review(consent),
             answer="allowed, but held back" if is_allowed else answer,
+            is_refused=consent.is_refused,
+            has_data=request_text.has_data(shown, spec, on_cluster=self.site.on_cluster),
             allow=spec.allow,
             context=shown.status.context or RequestContext(),
             rows=[(label, escape.line(text)) for label, text in rows if label != "Expires"],
@@ -110,11 +109,11 @@ class Describer:
             kept=earlier.describe_kept(consent, spec, last) or "",
             trial=trial,
         )
-        return self._add_obstacles(request, shown)
+        return self._add_blockers(request, shown)
 
     def review(self, consent: Consent) -> RosterReview | None:
         """The request's roster, if the owner has yet to accept it."""
-        if (found := proposed_roster.review(consent, self.site.server)) is None:
+        if (found := proposed_roster.review(consent, self.site)) is None:
             return None
         return RosterReview(
             refusal=escape.line(found.refusal),
@@ -125,35 +124,35 @@ class Describer:
             changes=[escape.line(one) for one in found.changes],
         )
 
-    def _add_obstacles(self, request: Request, consent: Consent) -> Request:
+    def _add_blockers(self, request: Request, consent: Consent) -> Request:
         """Add what keeps the training from starting: as a step on the page, or else as a text."""
-        texts, need = summary.list_blockers(consent), None
-        missing, _ = overview.read_missing(texts) or (None, "")
-        needs_exemption = overview.NO_BUDGET in texts
-        if missing is not None and self.is_live:
-            texts = texts[:-2]
-        if request.roster is None:
-            texts = [roster_check.describe_mismatch(consent) or "", *texts]
-        else:
-            texts = [text for text in texts if text not in roster_check.NOT_ACCEPTED]
+        found = summary.list_blockers(consent)
+        missing = blockers.find_missing(found)
+        needs_exemption = any(blocker.reason == Reason.NO_BUDGET for blocker in found)
+        if self.is_live:
+            found = [blocker for blocker in found if blocker.missing is None]
+        if request.roster is not None:
+            found = [blocker for blocker in found if blocker.reason != Reason.ROSTER_NOT_ACCEPTED]
+        texts, need = blockers.list_lines(found), None
+        if request.roster is None and (mismatch := roster_check.describe_mismatch(consent)):
+            texts.insert(0, mismatch)
         try:
             if self.known:
                 lost = self.lost.get(request.ledger)
                 need = ledgers.find_need(request.ledger, self.known, request.allow, missing, lost)
         except (ValueError, OverflowError) as error:
-            texts = [*texts, f"the privacy budget is unusable: {error}"]
-        obstacles = [escape.line(text) for text in texts if text]
+            texts.append(f"the privacy budget is unusable: {error}")
         return replace(
             request,
-            obstacles=obstacles,
+            blockers=[escape.line(text) for text in texts],
             need=need,
             missing=missing,
             needs_exemption=needs_exemption,
         )
 
     def _build_form(self, consent: Consent, spec: ConsentSpec) -> RequestForm:
-        others, folder = self.site.consents, self.site.folder
-        form = request_form.build(consent, others, on_cluster=self._on_cluster, give=spec.give)
+        others, folder = self.snapshot.consents, self.site.folder
+        form = request_form.build(consent, others, on_cluster=self.site.on_cluster, give=spec.give)
         if not self.is_live or folder is None or not (command := RecipeCommand.parse(spec.allow)):
             return form
         found = data_files.inspect(consent, spec, is_cached=True)
@@ -176,8 +175,8 @@ class Describer:
         return Running(
             form=replace(form, fields=[one for one in form.fields if one.name not in unused]),
             allow=allow,
-            context=self._add_roster(consent, consent.spec).status.context or RequestContext(),
-            data=request_text.describe_data(consent, consent.spec, on_cluster=self._on_cluster),
+            context=self.site.add_roster(consent, consent.spec).status.context or RequestContext(),
+            data=request_text.describe_data(consent, consent.spec, on_cluster=self.site.on_cluster),
             sent=summary.describe_sent(consent),
             round=None if activity is None else activity.round,
             activity=activity,
@@ -187,10 +186,6 @@ class Describer:
             failures=len(failures),
             quotes=failures if self.is_live else (),
         )
-
-    def _add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
-        server = self.site.server
-        return consent if server is None else ClusterConsentStore(server).add_roster(consent, spec)
 
     def _find_draft(self, consent: Consent) -> SiteSettings | None:
         return next((one.give for one in self.drafts if one.applies_to(consent)), None)
@@ -213,7 +208,7 @@ class Describer:
         if isinstance(logged := entry.get("give"), dict):
             document = logged | {name: document[name] for name in ("env", "trainer")}
         if data and data != allow.env.get(DATA_ENV):  # that was the coordinator's choice
-            if self._on_cluster:
+            if self.site.on_cluster:
                 document.setdefault("data", {"claimName": data})
             else:
                 document["env"][DATA_ENV] = data
@@ -235,7 +230,7 @@ class Describer:
         details = self._read_details(consent.name) if report.details and is_known else []
         if report.details and not is_known and self.is_live:
             details = ["The first record has not been read from the site's volume yet."]
-        rows = [text.partition(": ")[::2] for text in map(escape.line, report.findings)]
+        rows = findings.read_rows(report)
         message = ": ".join(filter(None, (report.reason, report.message)))
         return Trial(
             # An agent that was killed cannot end its report.

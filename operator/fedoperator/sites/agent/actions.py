@@ -38,7 +38,7 @@ def take_step(
         if offer is not None and step.progress.state == "Failed":
             # The cause may be damage to the base model that its file stats do not show.
             agent.verified.pop((offer.task.uid, offer.task.base), None)
-    if state.violations or offer is None:
+    if state.lacks_consent or offer is None:
         agent.transfers.cancel_upload(offer_id)
     if step.action in (Action.END, Action.REPEAT) and workload is not None:
         if step.action is Action.REPEAT:
@@ -84,10 +84,10 @@ def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:
         return postpone(shortage, _DISK_RETRY_DELAY)
     if privacy_ledgers.check_history(agent.folder, offer, consent.spec.give):
         return False  # the model arrived after the consent was checked; the next check says why
-    if (obstacle := initial_models.reuse_sent(agent.folder, offer)) is not None:
-        return postpone(obstacle, RETRY_DELAY)
-    if (obstacle := agent.copies.hand_out(offer, consent.spec.give)) is not None:
-        return postpone(obstacle, POLL_INTERVAL)
+    if (problem := initial_models.reuse_sent(agent.folder, offer)) is not None:
+        return postpone(problem, RETRY_DELAY)
+    if (problem := agent.copies.hand_out(offer, consent.spec.give)) is not None:
+        return postpone(problem, POLL_INTERVAL)
     try:
         storage.remove_key_holder_output(agent.folder, offer)
         storage.make_folders(agent.folder, offer)

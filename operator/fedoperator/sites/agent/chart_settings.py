@@ -4,11 +4,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from fedoperator.api import fast_network
-from fedoperator.api.consent import SiteTrainer
+from fedoperator.api.consent import Blocker, SiteTrainer
 from fedoperator.api.pod_defaults import BUILT_IN, CHART_KEY, PodDefaults
 from fedoperator.api.status import PinnedDefaults
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import Security, Training
+from fedoperator.sites.records.consent import blockers
+from fedoperator.sites.records.consent.blockers import Reason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,12 +36,12 @@ class ChartSettings:
         pinned = PinnedDefaults() if self.admits_defaults else None
         return training.replace(status=training.status.replace(pod_defaults=pinned))
 
-    def find_refused(self, given: SiteTrainer) -> Iterator[str]:
-        """What the owner gives to pods although the chart does not allow it. The coordinator may
-        see the first message, which therefore quotes nothing."""
+    def find_refused(self, given: SiteTrainer) -> Iterator[Blocker]:
+        """What the owner gives to pods although the chart does not allow it."""
         if given.has_fast_network and not self.has_fast_networks:
-            yield fast_network.OFF_AT_SITE
+            yield blockers.build(Reason.SETTING_NEEDED, fast_network.OFF_AT_SITE)
         trainer = TrainerFields.model_validate(given.to_dict())
         if refused := list(self.defaults.find_refused(trainer, is_strict=True)):
-            yield f"the consent adds more to the pods than the site's {CHART_KEY}.allowed lists"
-            yield from (f"spec.give.trainer.{name}: {text}" for name, text in refused[:8])
+            message = f"the consent adds more to the pods than the site's {CHART_KEY}.allowed lists"
+            details = [f"spec.give.trainer.{name}: {text}" for name, text in refused[:8]]
+            yield blockers.build(Reason.SETTING_NEEDED, message, details=details)

@@ -31,14 +31,13 @@ def advance(agent: Agent, requests: Mapping[str, OfferedTask]) -> None:
         decision = agent.consents.check(offer, datetime.now(UTC))
         state = TaskState(
             offered=request,
-            violations=decision.violations,
-            unmet=decision.unmet,
+            blockers=decision.blockers,
             is_refused=decision.is_final,
             reported=agent.records[name].reported,
         )
-        if state.violations or state.unmet:
+        if state.blockers:
             step = next_step(state)
-            line = format_status(name, state, step, agent.consents.answer_command(offer))
+            line = format_status(name, state, step, agent.consents.flags)
         else:
             step = NextStep(Action.WAIT, Progress())
             line = f"{format_title(offer)} has consent, and is waiting for a task"

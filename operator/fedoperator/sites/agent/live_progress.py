@@ -68,7 +68,7 @@ def choose_shared(
 def send_progress(agent: Agent, state: TaskState, consent: Consent | None) -> None:
     """Send a running task's record if it is time to. A record that gets lost is not sent again."""
     offer, workload = state.offer, state.workload
-    if offer is None or consent is None or state.violations or state.unmet:
+    if offer is None or consent is None or state.blockers:
         return
     is_running = workload is not None and workload.state is WorkloadState.READY
     name, known = f"progress {offer.id}", agent.records[offer.id]

@@ -80,15 +80,14 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
         is_unsettled = workload and workload.finished and not agent.copies.is_settled(name)
         if is_unsettled or agent.checks.owns(name) or (task is None and name in kept):
             continue
-        decision, command = ConsentDecision(), ""
+        decision = ConsentDecision()
         has_run = workload is not None and workload.state is WorkloadState.SUCCEEDED
         is_history = has_run and name not in newest and task is not None and task.is_finished
         if task is not None and (offer := task.offer) is not None and not is_history:
             decision = agent.consents.check(offer, datetime.now(UTC), is_newest=name in newest)
-            command = agent.consents.answer_command(offer)
         state = observe.observe_task(agent, name, workload, decision)
         step = next_step(state)
-        agent.terminal.set_status(name, format_status(name, state, step, command))
+        agent.terminal.set_status(name, format_status(name, state, step, agent.consents.flags))
         changed |= actions.take_step(agent, name, state, step, decision.consent)
         live_progress.send_progress(agent, state, decision.consent)
     return changed

@@ -22,8 +22,7 @@ def observe_task(
         transfer = TransferStatus(percent=0, total=0, problem=record.unrecorded)
     state = TaskState(
         offered=(agent.tasks or {}).get(offer_id),
-        violations=decision.violations,
-        unmet=decision.unmet,
+        blockers=decision.blockers,
         is_refused=decision.is_final,
         workload=workload,
         reported=record.reported,
@@ -31,7 +30,7 @@ def observe_task(
         transfer=transfer,
         setback=record.setback,
     )
-    if (offer := state.offer) is None or decision.violations:
+    if (offer := state.offer) is None or decision.lacks_consent:
         return state
     if workload is not None:
         is_first_run = record.repeated in (None, workload.uid)

@@ -10,7 +10,7 @@ import json
 import shlex
 from collections.abc import Iterable
 
-from fedoperator.api.consent import DEFAULT_LEDGER, SiteSettings
+from fedoperator.api.consent import DEFAULT_LEDGER, Blocker, MissingTraining, SiteSettings
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
@@ -18,10 +18,12 @@ from fedoperator.sites.agent.ledger import charges, copies, migration, shared_up
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.records import nofollow, storage
 from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.consent import blockers
+from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.ledger import location, logged_spending, old_noise
 from fedoperator.sites.records.ledger.location import Location
-from fedoperator.sites.records.ledger.overview import LACKS_TRAININGS, NO_BUDGET, read_whole
+from fedoperator.sites.records.ledger.overview import read_whole
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,
@@ -34,16 +36,16 @@ from fedtrain.contract.spending import read_spending
 from fedtrain.privacy import gaps, ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 
+_LACKS_TRAININGS = "the site's privacy ledger lacks earlier trainings"
 _TEXT_LIMIT = 2**28
 
 
 def check_start(
     folder: RunDir, offer: Offer, given: SiteSettings, consents: Iterable[Consent] = ()
-) -> list[str]:
+) -> list[Blocker]:
     """Why the task may not start although the consent covers it; empty if it may.
 
-    The coordinator sees the first message, and the owner also the remedy in the second. consents:
-    all consents of a site on a cluster.
+    consents: all consents of a site on a cluster.
     """
     if not offer.task.role.traits.reads_people:
         return []
@@ -56,35 +58,38 @@ def check_start(
         part = copies.locate(folder.root, offer, given)
         unfit = shared_updates.check_start(offer.task, part, ledgers) if name in ledgers else []
     except (LedgerError, OSError) as error:
-        return ["the site cannot read its privacy ledger", str(error)[:2000]]
+        return [_explain_unreadable(error)]
     if (loss := losses.get(name)) is not None:
-        what = LACKS_TRAININGS if loss.trainings else "the site's privacy ledger has lost its limit"
-        return [what, loss.remedies[0][:2000]]
+        message = _LACKS_TRAININGS
+        if not loss.trainings:
+            message = "the site's privacy ledger has lost its limit"
+        missing = _describe_missing(loss.first)
+        return [
+            blockers.build(Reason.LEDGER_INCOMPLETE, message, loss.remedies[0], missing=missing)
+        ]
     known = ledgers.get(name)
     # Otherwise a new participant, whose consent names no ledger, would escape the named ones.
     needs_limit = name != DEFAULT_LEDGER or any(one.owner_limits for one in ledgers.values())
     needs_limit |= any(loss.limit for loss in losses.values())
     if known is None or (needs_limit and not known.owner_limits):
-        return [
-            "the data owner has not chosen a privacy limit for this participant",
+        message = "the data owner has not chosen a privacy limit for this participant"
+        remedy = (
             "choose another ledger with `fedtrain consent --ledger`, or run "
-            f"`fedtrain privacy limit EPSILON --folder {path}`",
-        ]
+            f"`fedtrain privacy limit EPSILON --folder {path}`"
+        )
+        return [blockers.build(Reason.LIMIT_NEEDED, message, remedy)]
     if not _has_budget(offer) and not known.allows_unbounded(offer.task.uid):
-        return [
-            NO_BUDGET,
-            f"to allow it, run `fedtrain privacy allow {offer.task.uid} --folder {path}`",
-        ]
+        message = "the data owner has set a privacy limit, and the task has no privacy budget"
+        remedy = f"to allow it, run `fedtrain privacy allow {offer.task.uid} --folder {path}`"
+        return [blockers.build(Reason.NO_BUDGET, message, remedy)]
     if uncounted and known.owner_limits:
         claim = uncounted[0]
-        return [
-            LACKS_TRAININGS,
-            f"copy the folder privacy/ of the claim {claim} to {path}/{claim}/privacy",
-        ]
+        remedy = f"copy the folder privacy/ of the claim {claim} to {path}/{claim}/privacy"
+        return [blockers.build(Reason.LEDGER_INCOMPLETE, _LACKS_TRAININGS, remedy)]
     return check_history(folder, offer, given) or unfit
 
 
-def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[str]:
+def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[Blocker]:
     """The part of `check_start` that compares the ledger with the updates in the task's model, and
     so finds nothing until that has arrived."""
     task, model = offer.task, storage.model_folder(folder, offer)
@@ -105,19 +110,41 @@ def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[str
     except FileNotFoundError:  # no task can load such a model
         return []
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
-        remedy = f"delete {model} to download it again"
-        return ["the site cannot read the model's history", f"{str(error)[:500]}; {remedy}"]
+        message = "the site cannot read the model's history"
+        remedy = f"{str(error)[:500]}; delete {model} to download it again"
+        return [blockers.build(Reason.LEDGER_UNREADABLE, message, remedy)]
     try:
         known = ledger.read(copies.locate(folder.root, offer, given).folder)
         ledgers = location.list_ledgers(folder.root) if earlier else []
         parts = [part for one in ledgers for part in read_whole(one).site]
-        found = list(gaps.explain(earlier, task.participant, known, parts))
+        found = list(gaps.find(earlier, task.participant, known, parts))
         # Only a pod sees the ledger that a version before 0.3.0 has left on a claim, and checks it.
         if given.scratch is None or known.count_of(task.uid) or is_recent:
-            found += gaps.explain([current], task.participant, known, [known])
+            found += gaps.find([current], task.participant, known, [known])
     except (LedgerError, OSError) as error:
-        return ["the site cannot read its privacy ledger", str(error)[:2000]]
-    return [LACKS_TRAININGS, found[0][:2000]] if found else []
+        return [_explain_unreadable(error)]
+    if not found:
+        return []
+    remedy, missing = found[0].message, _describe_missing(found[0])
+    return [blockers.build(Reason.LEDGER_INCOMPLETE, _LACKS_TRAININGS, remedy, missing=missing)]
+
+
+def _explain_unreadable(error: Exception) -> Blocker:
+    message = "the site cannot read its privacy ledger"
+    return blockers.build(Reason.LEDGER_UNREADABLE, message, str(error))
+
+
+def _describe_missing(gap: gaps.Gap | None) -> MissingTraining | None:
+    if gap is None or (training := gap.chargeable) is None:
+        return None
+    return MissingTraining(
+        name=training.name,
+        uid=training.uid,
+        participant=gap.participant,
+        epsilon=training.epsilon,
+        delta=training.delta,
+        shares_noise=training.shares_noise,
+    )
 
 
 def clear_upload(folder: RunDir, offer: Offer, given: SiteSettings) -> Problem | None:

@@ -7,6 +7,7 @@ from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
 from fedoperator.sites.agent.steps import Action, NextStep, TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
+from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedtrain.contract import Role
 
@@ -22,8 +23,8 @@ _ACTIVITIES = {
 _START_REASONS = (SITE_DISK_FAILED, "LedgerDamaged", "Queued", ALREADY_SENT.reason)
 """Reasons for which a task cannot start, and that no other line shows."""
 
-_MAX_VIOLATIONS = 5
-"""Consent violations shown in one line; `fedtrain consent` shows them all."""
+_MAX_LINES = 5
+"""Lines of blockers that are joined in one line; `fedtrain consent` shows them all."""
 
 
 def format_title(offer: Offer) -> str:
@@ -31,8 +32,8 @@ def format_title(offer: Offer) -> str:
     return f"{task.training}{number}: {task.participant}"
 
 
-def format_status(offer_id: str, state: TaskState, step: NextStep, command: str) -> str:
-    """Describe a task's state, or return "". The owner answers a request with `command`."""
+def format_status(offer_id: str, state: TaskState, step: NextStep, flags: str) -> str:
+    """Describe a task's state, or return "". `flags` select the site in a command."""
     workload, offer = state.workload, state.offer
     if offer is None:
         invalid = state.offered.invalid if state.offered else None
@@ -40,13 +41,13 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, command: str)
     title = format_title(offer)
     if state.is_refused:
         return f"{title} is not taking part: the data owner has refused the training"
-    if state.violations and step.action in (Action.ASK, Action.END):
-        why = "; ".join(state.violations[:_MAX_VIOLATIONS])
-        flags = command.partition(consent_name(offer))[2]
-        how = f"answer on the web page (`fedtrain ui{flags}`), or run `{command}`"
+    if state.lacks_consent and step.action in (Action.ASK, Action.END):
+        why = "; ".join(blockers.list_lines(state.blockers)[:_MAX_LINES])
+        command = f"fedtrain consent {consent_name(offer)} {flags}"
+        how = f"answer on the web page (`fedtrain ui {flags}`), or run `{command}`"
         return f"{title} is waiting for consent: {why}; {how}"
-    if workload is None and state.unmet:
-        return f"{title} cannot start: {'; '.join(state.unmet)}"
+    if workload is None and state.blockers:
+        return f"{title} cannot start: {'; '.join(blockers.list_lines(state.blockers))}"
     if step.action is Action.START and state.problem and state.problem.reason in _START_REASONS:
         return f"{title} cannot start: {state.problem.message}"
     if step.action is Action.FETCH and state.problem is not None:

@@ -7,6 +7,7 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from fedoperator.api.consent import Blocker
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer, Progress, extract_unsigned
 from fedoperator.resources.task_result import exit_code_for_failure, reason_at_site
@@ -25,6 +26,7 @@ from fedoperator.sites.agent.ledger.charges import NOT_CHARGED
 from fedoperator.sites.agent.model_plan import ModelPlan, Stock, plan_model
 from fedoperator.sites.agent.opened_sets import SET_CHANGED
 from fedoperator.sites.agent.transport.meter import TransferStatus
+from fedoperator.sites.records.consent.blockers import lack_consent
 from fedoperator.sites.records.ledger.old_noise import PREDICTABLE_NOISE
 from fedtrain.contract import UNIT_UNCONFIRMED, Exit, Product, Role, is_only_acknowledged
 
@@ -74,7 +76,7 @@ class TaskState:
 
     Args:
         offered: The task as the gateway lists it, or None if it has been withdrawn.
-        violations, unmet: As in `ConsentDecision`.
+        blockers: As in `ConsentDecision`.
         is_refused: Whether the owner has refused the whole training.
         has_model: Whether the base and global models that the task needs are at the site.
         stock: What the site has toward them otherwise.
@@ -87,8 +89,7 @@ class TaskState:
     """
 
     offered: OfferedTask | None
-    violations: Sequence[str] = ()
-    unmet: Sequence[str] = ()
+    blockers: Sequence[Blocker] = ()
     is_refused: bool = False
     has_model: bool = False
     stock: Stock = field(default_factory=Stock)
@@ -99,6 +100,10 @@ class TaskState:
     refusal: Problem | None = None
     transfer: TransferStatus | None = None
     setback: str = ""
+
+    @property
+    def lacks_consent(self) -> bool:
+        return lack_consent(self.blockers)
 
     @property
     def offer(self) -> Offer | None:
@@ -121,16 +126,16 @@ def next_step(state: TaskState) -> NextStep:
     if task.is_finished or state.reported == UPLOADED:
         # Pods may still run if the agent was killed just after it reported the owner's refusal.
         runs = workload is not None and not workload.finished
-        return NextStep(Action.END if runs and state.violations else Action.WAIT)
+        return NextStep(Action.END if runs and state.lacks_consent else Action.WAIT)
     if (invalid := task.invalid) is not None:
         # This message quotes only the coordinator's own offer.
         return NextStep(Action.WAIT, Progress(reason=invalid.reason, message=invalid.message))
-    if state.violations:
+    if state.lacks_consent:
         unanswered = Action.WAIT if state.is_refused else Action.ASK
         action = unanswered if workload is None else Action.END
         return NextStep(action, _progress_without_consent(state))
-    if workload is None and state.unmet:
-        return NextStep(Action.WAIT, Progress(reason=SITE_NOT_READY, message=state.unmet[0]))
+    if workload is None and state.blockers:
+        return NextStep(Action.WAIT, _progress_while_blocked(state))
     if workload is None and state.has_model:
         progress = None if state.problem is None else _pending_progress(state.problem)
         return NextStep(Action.START, progress)
@@ -142,9 +147,9 @@ def next_step(state: TaskState) -> NextStep:
 def _follow_workload(state: TaskState, workload: WorkloadStatus) -> NextStep:
     is_concealed = state.offer is not None and is_only_acknowledged(state.offer.task)
     measures = workload.key.role.traits.product is Product.METRICS
-    if measures and workload.finished and state.unmet and not is_concealed:
+    if measures and workload.finished and state.blockers and not is_concealed:
         # It may have begun with a budget, which the coordinator has dropped to learn the outcome.
-        return NextStep(Action.END, Progress(reason=SITE_NOT_READY, message=state.unmet[0]))
+        return NextStep(Action.END, _progress_while_blocked(state))
     has_result = workload.finished if is_concealed else workload.state is WorkloadState.SUCCEEDED
     if workload.finished and state.refusal is not None:
         # The report is the same however the training went. SEND only logs the update as withheld.
@@ -166,12 +171,16 @@ def _follow_workload(state: TaskState, workload: WorkloadStatus) -> NextStep:
 
 def _progress_without_consent(state: TaskState) -> Progress:
     """A refusal is reported as a failure, so that the round need not wait for its deadline."""
-    before, message = state.reported or Progress(), state.violations[0]
+    before, message = state.reported or Progress(), state.blockers[0].message
     had_consent = before.state == "Ready" or before.reason in (CONSENT_WITHDRAWN, UPLOAD_FAILING)
     if state.is_refused:
         reason = CONSENT_WITHDRAWN if had_consent else CONSENT_REFUSED
         return Progress(state="Failed", reason=reason, message=message, exit=int(Exit.DATA))
     return Progress(reason=CONSENT_WITHDRAWN if had_consent else CONSENT_MISSING, message=message)
+
+
+def _progress_while_blocked(state: TaskState) -> Progress:
+    return Progress(reason=SITE_NOT_READY, message=state.blockers[0].message)
 
 
 def _download_progress(state: TaskState) -> Progress:

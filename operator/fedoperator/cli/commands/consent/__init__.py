@@ -5,12 +5,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from fedoperator.cli import parsing
+from fedoperator.cli import parsing, site_flags
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 
 if TYPE_CHECKING:
-    from fedoperator.owner.answer import Store
     from fedoperator.owner.choices import Choices
 
 DATA = "DATA"
@@ -143,28 +142,24 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     from fedoperator.owner import answer, choices
     from fedoperator.sites.records.consent import comparison, earlier, prompt, specs
-    from fedoperator.sites.records.consent.folder import ConsentFolder
 
-    consents = open_store(options)
-    consent = consents.read(options.name)
+    site = site_flags.open_for_answer(options)
+    consent = site.read(options.name)
     spec = specs.refuse_spec(consent)
     if not options.refuse:
         until = options.until or datetime.now(UTC) + specs.DEFAULT_VALIDITY
-        on_cluster = options.out is None
-        last = earlier.find(consent, filter(None, consents.read_all().values()))
+        last = earlier.find(consent, site.read_all())
         proposed = prompt.propose_spec(consent, last, until)
-        wanted = choices.apply(consent, proposed, read_choices(options), on_cluster=on_cluster)
-        shown = consent
-        if not isinstance(consents, ConsentFolder):
-            wanted = consents.add_identity(wanted)
-            shown = consents.add_roster(consent, wanted)
+        wanted = choices.apply(consent, proposed, read_choices(options), on_cluster=site.on_cluster)
+        wanted = site.add_identity(wanted)
+        shown = site.add_roster(consent, wanted)
         try:
             agreed = prompt.ask(
                 shown,
                 wanted,
-                consents.site,
-                flags=consents.flags,
-                on_cluster=on_cluster,
+                site.name,
+                flags=site.flags,
+                on_cluster=site.on_cluster,
                 asks_person=options.person_column is None and not options.one_record_per_person,
                 comparison=comparison.build(shown, wanted, last, options.out),
             )
@@ -173,26 +168,8 @@ def run(options: argparse.Namespace) -> int:
                 "no answer received, so nothing was saved; run this in a terminal"
             ) from error
         spec = agreed or specs.decline_spec(consent)
-    print(escape.line(answer.save(consents, consent, spec, is_refusal=options.refuse)))
+    print(escape.line(answer.save(site, consent, spec, is_refusal=options.refuse)))
     return 0
-
-
-def open_store(options: argparse.Namespace) -> "Store":
-    """The consents in the --out directory if there is one, otherwise those on the cluster."""
-    if options.out is not None:
-        from fedoperator.owner import own_site
-        from fedoperator.sites.records.consent.folder import ConsentFolder
-
-        if own_site.is_copy(options.out):
-            raise UsageError(
-                f"--out {options.out} is only a copy, so your answer would not reach the site; "
-                "pass the site's namespace as -n, or start `fedtrain site run` in that directory"
-            )
-        return ConsentFolder(options.out.resolve() / "consents")
-    from fedoperator.client.kube import KubeClient
-    from fedoperator.owner.cluster_store import ClusterConsentStore
-
-    return ClusterConsentStore(KubeClient(options.namespace, options.kubeconfig, options.context))
 
 
 def read_choices(options: argparse.Namespace) -> "Choices":

@@ -4,9 +4,10 @@ import argparse
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from fedoperator.api.training import Training
-from fedoperator.cli import parsing
+from fedoperator.cli import parsing, site_flags
 from fedoperator.cli.commands.logs import files, selection
 from fedoperator.cli.commands.logs.files import FileLogs
 from fedoperator.cli.commands.logs.pods import PodLogs
@@ -15,9 +16,11 @@ from fedoperator.cli.commands.logs.selection import Contents, LogFilter, LogSour
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
-from fedoperator.owner import own_site
 from fedoperator.rounds import evaluation
 from fedtrain.contract import Role
+
+if TYPE_CHECKING:
+    from fedoperator.owner.site import Snapshot
 
 DESCRIPTION = """\
 Print the logs of the training scripts and the aggregator for one round, or those of each
@@ -33,7 +36,7 @@ def add_parser(commands: parsing.Commands) -> None:
     logs = parsing.add_command(
         commands, "logs", help="print the logs of a round or a failure", description=DESCRIPTION
     )
-    own_site.add_arguments(logs)
+    site_flags.add_arguments(logs)
     parsing.add_cluster_flags(logs)
     logs.add_argument(
         "--round",
@@ -76,7 +79,7 @@ class _Request:
 
 
 def run(options: argparse.Namespace) -> int:
-    site = own_site.resolve(options)
+    site = site_flags.resolve(options)
     request = _ask_coordinator(options) if site is None else _ask_site(site, options)
     logs, wanted = request.logs, request.wanted
     listed = list(logs.list_logs())
@@ -164,13 +167,16 @@ def _ask_coordinator(options: argparse.Namespace) -> _Request:
     )
 
 
-def _ask_site(site: own_site.Site, options: argparse.Namespace) -> _Request:
-    parties = [consent.name.partition(".")[::2] for consent in site.consents]
+def _ask_site(snapshot: "Snapshot", options: argparse.Namespace) -> _Request:
+    from fedoperator.owner.cluster_site import ClusterSite
+
+    site = snapshot.site
+    parties = [consent.name.partition(".")[::2] for consent in snapshot.consents]
     if options.participant is not None:
         known = ", ".join(sorted({name for _, name in parties})) or "none"
         if not (parties := [party for party in parties if party[1] == options.participant]):
             raise UsageError(f"--participant: {options.participant} is not one of {known}")
-    if site.server is not None:
+    if isinstance(site, ClusterSite):
         ((training, participant),) = parties
         wanted = _build_filter(options, participant)
         return _Request(logs=PodLogs(site.server, training), wanted=wanted, is_over=lambda: False)
@@ -184,7 +190,7 @@ def _ask_site(site: own_site.Site, options: argparse.Namespace) -> _Request:
     logs = FileLogs(
         folder=folder,
         training=training,
-        participants=[consent.name.partition(".")[2] for consent in site.consents],
+        participants=[consent.name.partition(".")[2] for consent in snapshot.consents],
         prefix=f"{uid}.",
         follows=options.follow,
     )

@@ -8,14 +8,14 @@ import time
 from pathlib import Path
 
 from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
+from fedoperator.cli import site_flags
 from fedoperator.cli.commands import consent as consent_command
 from fedoperator.client.kube import KubeClient
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.owner import choices, claim_reader, trial_request
-from fedoperator.owner.answer import Store
-from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner.site import Site
 from fedoperator.protocol import filler
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.consent import comparison, earlier, layout, prompt, request_text
@@ -26,15 +26,13 @@ _POLL_INTERVAL = 0.25
 
 
 def run(options: argparse.Namespace) -> int:
-    name, consents = options.name, consent_command.open_store(options)
-    consent = consents.read(name)
-    last = earlier.find(consent, filter(None, consents.read_all().values()))
+    name, site = options.name, site_flags.open_for_answer(options)
+    consent = site.read(name)
+    last = earlier.find(consent, site.read_all())
     proposed = prompt.propose_spec(consent, last, trial_request.find_expiry(options.time_limit))
     given = consent_command.read_choices(options)
-    spec = choices.apply(consent, proposed, given, on_cluster=options.out is None)
-    if isinstance(consents, ClusterConsentStore):
-        spec = consents.add_identity(spec)
-    trial = trial_request.prepare(consents, consent, spec, options.time_limit, share=options.share)
+    spec = site.add_identity(choices.apply(consent, proposed, given, on_cluster=site.on_cluster))
+    trial = trial_request.prepare(site, consent, spec, options.time_limit, share=options.share)
     if not _confirm(consent, spec, last, options):
         print(f"{name} was not checked")
         return 1
@@ -48,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
         for number, handler in handlers.items():
             signal.signal(number, handler)
         trial.withdraw()
-    print("\n".join(map(escape.line, _format_report(report, trial.request, consents, options))))
+    print("\n".join(map(escape.line, _format_report(report, trial.request, site, options))))
     return 0 if report.state == "Passed" else 1
 
 
@@ -92,9 +90,9 @@ def _wait_for_report(trial: trial_request.TrialRequest) -> CheckReport:
 
 
 def _format_report(
-    report: CheckReport, request: CheckRequest, consents: Store, options: argparse.Namespace
+    report: CheckReport, request: CheckRequest, site: Site, options: argparse.Namespace
 ) -> list[str]:
-    rows = [text.partition(": ")[::2] for text in report.findings]
+    rows = findings.read_rows(report)
     people = [row for row in rows if row[0] in findings.RECORD_TOPICS]
     lines = ["", *layout.format_rows(row for row in rows if row not in people), ""]
     details = [] if report.details is None else _read_details(report.details, options)
@@ -121,7 +119,7 @@ def _format_report(
     return [
         *lines,
         f"The check of {options.name} has passed. To allow the training, run:",
-        f"  fedtrain consent {options.name} {consents.flags}{flags}",
+        f"  fedtrain consent {options.name} {site.flags}{flags}",
     ]
 
 

@@ -68,7 +68,7 @@ class _Secrets:
 
 def run(options: argparse.Namespace) -> int:
     from fedoperator.client.kube import ApiError, KubeClient
-    from fedoperator.owner.cluster_store import IDENTITY_SECRET
+    from fedoperator.owner.cluster_site import IDENTITY_SECRET
     from fedoperator.sites.agent import joining
 
     invitation = joining.read_invitation("".join(options.invitation))

@@ -4,7 +4,7 @@ import argparse
 import textwrap
 from pathlib import Path
 
-from fedoperator.cli import parsing
+from fedoperator.cli import parsing, site_flags
 from fedoperator.common.errors import UsageError
 
 DESCRIPTION = """\
@@ -30,19 +30,19 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.owner import own_site, proposed_roster
+    from fedoperator.owner import proposed_roster
 
-    if (site := own_site.resolve(options)) is None or len(site.consents) != 1:
+    if (found := site_flags.resolve(options)) is None or len(found.consents) != 1:
         raise UsageError("name one request as TRAINING.PARTICIPANT, and its site with --out or -n")
-    (consent,) = site.consents
-    if (review := proposed_roster.review(consent, site.server)) is None:
+    site, consent = found.site, found.consents[0]
+    if (review := proposed_roster.review(consent, site)) is None:
         raise UsageError(f"{consent.name} has no roster that waits to be accepted")
     if review.refusal:
         raise UsageError(review.refusal)
     for line in (*review.terms, *review.changes):
         print(textwrap.fill(line, 100, subsequent_indent="  "))
     if options.fingerprint:
-        print(proposed_roster.accept(consent, site.server, "".join(options.fingerprint)))
+        print(proposed_roster.accept(consent, site, "".join(options.fingerprint)))
         return 0
     print(f"\nRead out: I am {review.name}, and my fingerprint is {review.fingerprint}")
     print(f"Once each of {', '.join(review.others)} has read out the same, type what you heard:")

@@ -20,27 +20,26 @@ from fedoperator.cli.commands.ui.guard import RESPONSE_HEADERS, Guard
 from fedoperator.cli.commands.ui.listener import Listener
 from fedoperator.cli.commands.ui.target import Target
 from fedoperator.common import escape
-from fedoperator.common.errors import UsageError
-from fedoperator.owner.actions import Site
-from fedoperator.owner.form.request_form import FieldError
+from fedoperator.common.errors import FieldError, UsageError
+from fedoperator.owner.actions import Actions
 from fedoperator.report import shell
 from fedoperator.report.forms import Live
 
 T = TypeVar("T")
 
 ANSWERS = {
-    "try": Site.start_trial,
-    "stop": Site.stop_trial,
-    "allow": Site.allow,
-    "refuse": Site.refuse,
-    "withdraw": Site.withdraw,
-    "look": Site.keep_draft,
-    "change": Site.change_settings,
-    "roster": Site.accept_roster,
-    "limit": Site.set_limit,
-    "exempt": Site.exempt,
-    "charge": Site.charge,
-    "other-people": Site.declare_other_people,
+    "try": Actions.start_trial,
+    "stop": Actions.stop_trial,
+    "allow": Actions.allow,
+    "refuse": Actions.refuse,
+    "withdraw": Actions.withdraw,
+    "look": Actions.keep_draft,
+    "change": Actions.change_settings,
+    "roster": Actions.accept_roster,
+    "limit": Actions.set_limit,
+    "exempt": Actions.exempt,
+    "charge": Actions.charge,
+    "other-people": Actions.declare_other_people,
 }
 
 _TRAINING = "/{token}/trainings/{name:[a-z0-9][-a-z0-9]*}"

@@ -9,19 +9,19 @@ from fedoperator.cli.commands.ui.trainings import Trainings
 from fedoperator.client import training_reader
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.common.errors import UsageError
-from fedoperator.owner import own_site
-from fedoperator.owner.actions import Site
-from fedoperator.owner.cluster_store import ClusterConsentStore
+from fedoperator.owner import folder_kinds
+from fedoperator.owner.actions import Actions
+from fedoperator.owner.cluster_site import ClusterSite
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.state import reader
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.records.consent.folder import ConsentFolder
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
     """What the server shows. A namespace has both parts, because it may get either at any time."""
 
-    site: Site | None = None
+    site: Actions | None = None
     trainings: Trainings | None = None
     server: KubeClient | None = None
 
@@ -30,7 +30,7 @@ class Target:
         site, trainings, server = ("This site", "site"), ("Trainings", "trainings"), self.server
         if server is None:
             return [trainings if self.site is None else site]
-        if not _ask_if_allowed(lambda: own_site.is_site_namespace(server)):
+        if not _ask_if_allowed(ClusterSite(server).exists):
             return [trainings]
         has_trainings = _ask_if_allowed(lambda: server.list(server.resource_path(), limit="1"))
         return [site, trainings] if has_trainings else [site]
@@ -46,7 +46,7 @@ def resolve(options: argparse.Namespace) -> Target:
         remedy = "set KUBECONFIG, or pass the directory of an agent or a local run as --out"
         server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)
         server.retry_timeout = 0.0  # the page shows the error, and asks again by itself
-        site = Site(ClusterConsentStore(server), reader.ClusterReader(server))
+        site = Actions(ClusterSite(server), reader.ClusterReader(server))
         target = Target(site=site, trainings=Trainings(server), server=server)
         target.list_pages()  # a cluster that cannot be reached is an error of the command
         return target
@@ -56,13 +56,13 @@ def resolve(options: argparse.Namespace) -> Target:
     if training_reader.is_run_dir(str(root)):
         source = training_reader.LocalSource(RunDir(root), str(options.out))
         return Target(trainings=Trainings(source))
-    if own_site.is_copy(root):
+    if folder_kinds.is_copy(root):
         raise UsageError(
             f"--out {options.out} is only a copy, so its buttons would not reach the site; pass "
             "the site's namespace as -n, or read the copy with `fedtrain report`"
         )
-    if own_site.is_agent_folder(root):
-        return Target(site=Site(ConsentFolder(root / "consents"), reader.FolderReader(root)))
+    if folder_kinds.is_agent_folder(root):
+        return Target(site=Actions(FolderSite(root), reader.FolderReader(root)))
     raise UsageError(
         f"--out {options.out} is not the directory of `fedtrain site run` or `fedtrain run`; "
         "start one of them first"

@@ -15,7 +15,7 @@ from fedoperator.sites.agent.check.trial import Candidate, Tools, Trial
 from fedoperator.sites.records.consent.coverage import (
     Consent,
     consent_name,
-    find_violations,
+    find_blockers,
     is_expired,
 )
 from fedoperator.sites.records.trial import files
@@ -114,7 +114,7 @@ class Checks:
         if task is None or (offer := task.offer) is None:
             return None
         confirmed = Consent(name=name, spec=ConsentSpec(allow=request.allow))
-        if find_violations(confirmed, offer, datetime.now(UTC)):
+        if find_blockers(confirmed, offer, datetime.now(UTC)):
             return None
         trains = self._trains.get(name) == offer.task.uid and not request.allow.only_evaluates
         role = Role.TRAIN if trains else Role.EVALUATE

@@ -37,7 +37,7 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError, RequestCancelled
 from fedoperator.sites.records import base_cache, storage
 from fedoperator.sites.records.audit import log
-from fedoperator.sites.records.consent import network_text, recipe_command
+from fedoperator.sites.records.consent import blockers, network_text, recipe_command
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.trial import files, findings
 from fedtrain.contract import DATA_ENV, ModelRef, Role
@@ -184,7 +184,7 @@ class Trial:
         self._check_disk(model=model_size, update=update, scratch=scratch)
         if task.task.role is Role.EVALUATE:
             self._findings.append("Not tried: training, because the site is only asked to evaluate")
-        for message in self._tools.consents.list_unmet(offer, give):
+        for message in blockers.list_lines(self._tools.consents.check_site(offer, give)):
             self._findings.append(f"To do: {message}")
 
     def _wait_for_task(self) -> Steps[Candidate]:
@@ -300,7 +300,7 @@ class Trial:
     def _run_task(self, task: Offer, activity: str) -> Steps[files.Notes]:
         """Run a task to its end, or to the time limit if it has made steps by then."""
         if changes := self._tools.consents.find_changed_scripts(self.request):
-            message = f"{'; '.join(changes)}; run the check again"
+            message = f"{'; '.join(blockers.list_lines(changes))}; run the check again"
             raise TrialFailed("ScriptChanged", message, inconclusive=True)
         self._adopt(task)
         yield from self._start(task)

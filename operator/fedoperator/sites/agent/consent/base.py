@@ -1,31 +1,41 @@
-"""The interface to a site's consents."""
+"""The interface to a site's consents, and the decision that both kinds of store make."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from fedoperator.api.consent import CheckRequest, NetworkReport, SiteSettings
+from fedoperator.api.consent import (
+    Blocker,
+    CheckRequest,
+    NetworkReport,
+    RequestContext,
+    SiteSettings,
+)
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.runtime.roster_terms import RosterTerms
+from fedoperator.sites.agent.consent.context import with_context
+from fedoperator.sites.records.consent import blockers, earlier, shared_noise
+from fedoperator.sites.records.consent.blockers import Reason, lack_consent
+from fedoperator.sites.records.consent.coverage import Consent, find_blockers
+from fedoperator.sites.records.consent.recipe_command import check_answers
 from fedtrain.contract import Role
 
 
 @dataclass(frozen=True, slots=True)
 class ConsentDecision:
-    """Whether a task may start. The coordinator sees only the first message of `violations` or
-    `unmet`, which must not quote spec.give.
+    """Whether a task may start, which it may if there are no `blockers`.
 
-    Args:
-        violations: Why the consent does not cover the offer.
-        unmet: What the site still needs for a task that the consent covers.
-        has_base_copy: Whether the consent names the site's own copy of the base model.
+    has_base_copy: whether the consent names the site's own copy of the base model.
     """
 
     consent: Consent | None = None
-    violations: Sequence[str] = ()
-    unmet: Sequence[str] = ()
+    blockers: Sequence[Blocker] = ()
     has_base_copy: bool = False
+
+    @property
+    def lacks_consent(self) -> bool:
+        return lack_consent(self.blockers)
 
     @property
     def is_final(self) -> bool:
@@ -42,16 +52,17 @@ class ConsentStore(Protocol):
     def prompt(self, offer: Offer) -> None:
         """Show the request on the terminal, if the site has one, and save the owner's answer."""
 
-    def answer_command(self, offer: Offer) -> str:
-        """The command with which the owner answers the request."""
+    @property
+    def flags(self) -> str:
+        """The options that select this site in a command."""
 
     def update_status(self, name: str, **fields: object) -> None:
         """Write some fields of a consent's status. Raises UsageError or OSError."""
 
-    def find_changed_scripts(self, request: CheckRequest) -> Sequence[str]:
+    def find_changed_scripts(self, request: CheckRequest) -> Sequence[Blocker]:
         """How the scripts differ from those that the owner has confirmed for a trial."""
 
-    def list_unmet(self, offer: Offer, give: SiteSettings) -> Sequence[str]:
+    def check_site(self, offer: Offer, give: SiteSettings) -> Sequence[Blocker]:
         """What the site would still need for an offer if the owner allowed it with `give`."""
 
     def check_network(self) -> Callable[[], NetworkReport | None] | None:
@@ -68,8 +79,36 @@ class ConsentStore(Protocol):
         """All consents by name, with None for an invalid one."""
 
 
-def check_base_copy(offer: Offer) -> Iterator[str]:
+def evaluate(
+    old: Consent,
+    offer: Offer,
+    now: datetime,
+    context: RequestContext,
+    *,
+    check_code: Callable[[], Iterable[Blocker]],
+    check_site: Callable[[], Iterable[Blocker]],
+) -> tuple[Consent, list[Blocker]]:
+    """The consent with the offer as its request, and what blocks that. Raises InvalidOffer.
+
+    Each check runs only if those before it pass, so a coordinator learns nothing about the site
+    until its owner has consented.
+    """
+    found = find_blockers(old, offer, now) or list(check_code()) or list(check_site())
+    new = with_context(old.with_request(offer, now, found), context)
+    return earlier.with_record(new, old, now), found
+
+
+def check_request(offer: Offer, give: SiteSettings, terms: RosterTerms | None) -> Iterator[Blocker]:
+    """What keeps a site of either kind from following the request."""
+    for message in check_answers(offer.trainer, give):
+        yield blockers.build(Reason.SETTING_NEEDED, message)
+    for message in shared_noise.check_task(offer.task, terms):
+        yield blockers.build(Reason.UNFIT_FOR_SHARED_NOISE, message)
+
+
+def check_base_copy(offer: Offer) -> Iterator[Blocker]:
     """Ask for a copy of the base model if the offer needs one. The script might otherwise load some
     other model, whose digest nobody would check."""
     if offer.needs_copy and offer.task.role is not Role.OPEN:
-        yield "the training has a base model; name the site's copy with `fedtrain consent --base`"
+        remedy = "name the site's copy with `fedtrain consent --base`"
+        yield blockers.build(Reason.SETTING_NEEDED, f"the training has a base model; {remedy}")

@@ -9,6 +9,7 @@ from fedoperator.api import API_VERSION
 from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
 from fedoperator.api.consent import (
     KIND,
+    Blocker,
     CheckRequest,
     ConsentSpec,
     ConsentStatus,
@@ -22,19 +23,23 @@ from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.chart_settings import ChartSettings
-from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
-from fedoperator.sites.agent.consent.context import Coordinator, with_context
+from fedoperator.sites.agent.consent.base import (
+    ConsentDecision,
+    check_base_copy,
+    check_request,
+    evaluate,
+)
+from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.ledger.recent import RecentAnswers
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.network.check import NetworkCheck
-from fedoperator.sites.records.consent import allowlist, earlier, shared_noise
+from fedoperator.sites.records.consent import allowlist, blockers
+from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import (
     Consent,
     consent_name,
-    find_violations,
     parse_consent,
 )
-from fedoperator.sites.records.consent.recipe_command import check_answers
 from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import ParticipantTask, Role, strategy_info
 
@@ -53,58 +58,66 @@ class ClusterConsentStore:
     _written: dict[str, tuple[str | None, ConsentStatus]] = field(default_factory=dict)
     _parsed: dict[str, tuple[Object, Consent | None]] = field(default_factory=dict)
     _spending: RecentAnswers[dict[str, str]] = field(default_factory=RecentAnswers)
-    _obstacles: RecentAnswers[list[str]] = field(default_factory=RecentAnswers)
+    _ledger_blockers: RecentAnswers[list[Blocker]] = field(default_factory=RecentAnswers)
 
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
         name = consent_name(offer)
         document = self.namespace.consents.get(name)
         if document is None:
             self._create(name)
-            return ConsentDecision(None, ["the data owner has not answered this request"])
+            return ConsentDecision(None, [blockers.UNANSWERED])
         if is_deleting(document):
-            return ConsentDecision(None, ["the data owner has withdrawn the consent"])
+            message = "the data owner has withdrawn the consent"
+            return ConsentDecision(None, [blockers.build(Reason.UNANSWERED, message)])
         consent, errors = parse_consent(name, document)
         if errors:
-            return ConsentDecision(None, ["the owner's consent is invalid", *map(str, errors)])
+            message = "the owner's consent is invalid"
+            invalid = blockers.build(Reason.INVALID_CONSENT, message, details=map(str, errors))
+            return ConsentDecision(None, [invalid])
         # An older CRD drops the fields that it lacks, so each check would write them again.
         version, written = self._written.get(name, (None, consent.status))
         if version is not None and version == document["metadata"].get("resourceVersion"):
             consent = replace(consent, status=written)
+        context = self.coordinator.describe(offer, consent)
         try:
-            violations = find_violations(consent, offer, now) or _check_image(offer.trainer.image)
-            unmet = [] if violations else list(self._find_unmet(offer, document, consent.spec))
-            new = consent.with_request(offer, now, [*violations, *unmet])
-            if is_newest:  # otherwise the status is not written
-                describe = partial(overview.describe, self.folder)
-                new = new.with_status(ledgers=self._spending.get(self.folder.root, (), describe))
-            new = new.with_status(waiting=self.explain_wait(name), resident=self.chart.resident)
-            context = self.coordinator.describe(offer, consent)
-            new = with_context(new, context.replace(network=self.network and self.network.read()))
-            new = earlier.with_record(new, consent, now)
-        except InvalidOffer as invalid:
-            return ConsentDecision(consent, [str(invalid)])
-        if self.network is not None and violations and new.status.state != "Refused":
+            new, found = evaluate(
+                consent,
+                offer,
+                now,
+                context.replace(network=self.network and self.network.read()),
+                check_code=lambda: _check_image(offer.trainer.image),
+                check_site=lambda: self._check_readiness(offer, document, consent.spec),
+            )
+        except InvalidOffer as error:
+            return ConsentDecision(consent, [blockers.build(Reason.INVALID_REQUEST, str(error))])
+        if is_newest:  # otherwise the status is not written
+            describe = partial(overview.describe, self.folder)
+            new = new.with_status(ledgers=self._spending.get(self.folder.root, (), describe))
+        new = new.with_status(waiting=self.explain_wait(name), resident=self.chart.resident)
+        decision = ConsentDecision(new, found, has_base_copy=new.spec.give.base is not None)
+        if self.network is not None and decision.lacks_consent and not decision.is_final:
             self.network.refresh(now)
         if is_newest and new.status != consent.status:
             self._write(document, new.status)
-        return ConsentDecision(new, violations, unmet, has_base_copy=new.spec.give.base is not None)
+        return decision
 
     def prompt(self, offer: Offer) -> None:
         """Do nothing: there is no terminal, so the owner answers with `fedtrain consent`."""
 
-    def answer_command(self, offer: Offer) -> str:
-        return f"fedtrain consent {consent_name(offer)} -n {self.namespace.name}"
+    @property
+    def flags(self) -> str:
+        return f"-n {self.namespace.name}"
 
     def update_status(self, name: str, **fields: object) -> None:
         document = self.namespace.consents[name]
         self._write(document, parse_consent(name, document)[0].status.replace(**fields))
 
-    def find_changed_scripts(self, request: CheckRequest) -> list[str]:
+    def find_changed_scripts(self, request: CheckRequest) -> list[Blocker]:
         return []  # the image's digest covers them
 
-    def list_unmet(self, offer: Offer, give: SiteSettings) -> list[str]:
-        unmet = self._check_settings(offer, give)
-        return [*unmet, *privacy_ledgers.check_start(self.folder, offer, give)]
+    def check_site(self, offer: Offer, give: SiteSettings) -> list[Blocker]:
+        found = self._check_settings(offer, give)
+        return [*found, *privacy_ledgers.check_start(self.folder, offer, give)]
 
     def check_network(self) -> Callable[[], NetworkReport | None] | None:
         if (network := self.network) is None:
@@ -138,37 +151,43 @@ class ClusterConsentStore:
                 found[name] = self._parsed[name][1]
         return found
 
-    def _find_unmet(self, offer: Offer, document: Object, spec: ConsentSpec) -> Iterator[str]:
+    def _check_readiness(
+        self, offer: Offer, document: Object, spec: ConsentSpec
+    ) -> Iterator[Blocker]:
         yield from self._check_settings(offer, spec.give)
-        # This is no violation, which would stop running Jobs: the allowlist is written a moment
+        # This must not stop running Jobs, because the allowlist is written a moment
         # after the consent, or after the upgrade that introduces it.
         if not allowlist.is_listed(self.namespace.allowlist, document["metadata"], spec):
-            yield "the site's allowlist does not match the consent; run `fedtrain allowlist`"
+            message = "the site's allowlist does not match the consent; run `fedtrain allowlist`"
+            yield blockers.build(Reason.SETTING_NEEDED, message)
         consents = (parse_consent(*item)[0] for item in self.namespace.consents.items())
         check = partial(privacy_ledgers.check_start, self.folder, offer, spec.give, consents)
-        yield from self._obstacles.get(self.folder.root, (offer, spec), check)
+        yield from self._ledger_blockers.get(self.folder.root, (offer, spec), check)
 
-    def _check_settings(self, offer: Offer, give: SiteSettings) -> Iterator[str]:
+    def _check_settings(self, offer: Offer, give: SiteSettings) -> Iterator[Blocker]:
         """What the owner must still add to a consent that covers the request."""
         yield from self.chart.find_refused(give.trainer)
+        yield from check_request(offer, give, None)
         task = offer.task
-        yield from check_answers(offer.trainer, give)
-        yield from shared_noise.check_task(task)
         if task.roster is not None and give.identity is None:
-            yield (
+            message = (
                 "the training needs signed updates; name the site's Secret with "
                 "`fedtrain consent --identity`"
             )
+            yield blockers.build(Reason.SETTING_NEEDED, message)
         if task.roster is None and give.identity is not None:
-            yield (
+            message = (
                 "the training has no roster, but the consent names an identity; add "
                 "spec.privacy.roster, or delete the consent and answer again"
             )
+            yield blockers.build(Reason.ROSTER_MISMATCH, message)
         if give.base is None:
             yield from check_base_copy(offer)
         if _needs_scratch(task) and not give.scratch:
             remedy = "name its claim with `fedtrain consent --scratch`"
-            yield f"the task needs a scratch volume; {remedy}"
+            yield blockers.build(
+                Reason.SETTING_NEEDED, f"the task needs a scratch volume; {remedy}"
+            )
 
     def _create(self, name: str) -> None:
         metadata = {"name": name, "namespace": self.namespace.name}
@@ -183,9 +202,10 @@ class ClusterConsentStore:
         self._written[name] = written["metadata"].get("resourceVersion"), status
 
 
-def _check_image(image: str | None) -> list[str]:
-    is_missing = image in (None, NO_IMAGE)
-    return ["image: the request has none, but this site runs containers"] if is_missing else []
+def _check_image(image: str | None) -> Iterator[Blocker]:
+    if image in (None, NO_IMAGE):
+        message = "image: the request has none, but this site runs containers"
+        yield blockers.build(Reason.INVALID_REQUEST, message)
 
 
 def _needs_scratch(task: ParticipantTask) -> bool:

@@ -10,7 +10,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from fedoperator.api.consent import NO_ROSTER, CheckRequest, Permissions, SiteSettings
+from fedoperator.api.consent import (
+    NO_ROSTER,
+    Blocker,
+    CheckRequest,
+    Permissions,
+    RequestContext,
+    SiteSettings,
+)
 from fedoperator.api.site import OWNER_FIELDS
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -18,22 +25,28 @@ from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import privacy_ledgers
-from fedoperator.sites.agent.consent.base import ConsentDecision, check_base_copy
-from fedoperator.sites.agent.consent.context import Coordinator, with_context
+from fedoperator.sites.agent.consent.base import (
+    ConsentDecision,
+    check_base_copy,
+    check_request,
+    evaluate,
+)
+from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.records.consent import (
+    blockers,
     comparison,
     earlier,
     person,
     prompt,
     request_text,
-    shared_noise,
     specs,
     yaml_file,
 )
-from fedoperator.sites.records.consent.coverage import Consent, consent_name, find_violations
+from fedoperator.sites.records.consent.blockers import Reason
+from fedoperator.sites.records.consent.coverage import Consent, consent_name
 from fedoperator.sites.records.consent.folder import ConsentFolder
-from fedoperator.sites.records.consent.recipe_command import check_answers, find_person
-from fedoperator.sites.records.consent.roster_check import NOT_ACCEPTED, IdentityFolder
+from fedoperator.sites.records.consent.recipe_command import find_person
+from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedoperator.sites.records.consent.script_digests import SiteScripts
 from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import DATA_ENV, is_disk_full
@@ -71,7 +84,7 @@ class FileConsentStore(ConsentFolder):
         if self.identity is not None and (accepted := self.identity.refresh(self.log)):
             self.roster, self.terms = accepted.fingerprint, accepted.terms
         decision = self._evaluate(offer, now, is_newest)
-        if self.allow_all and decision.violations and not decision.is_final:
+        if self.allow_all and decision.lacks_consent and not decision.is_final:
             # `allow` raises if the file is invalid or the owner must answer, as `decision` says.
             with contextlib.suppress(UsageError):
                 self.allow(offer)
@@ -81,26 +94,32 @@ class FileConsentStore(ConsentFolder):
     def _evaluate(self, offer: Offer, now: datetime, is_newest: bool) -> ConsentDecision:
         name = consent_name(offer)
         file = self._load_stable(name)
+        old, give = file.consent, file.consent.spec.give
         if file.errors:
-            return ConsentDecision(file.consent, ["the consent file is invalid", *file.errors])
+            message = "the consent file is invalid"
+            invalid = blockers.build(Reason.INVALID_CONSENT, message, details=file.errors)
+            return ConsentDecision(old, [invalid])
         try:
-            violations, give = find_violations(file.consent, offer, now), file.consent.spec.give
-            if not violations and self.scripts and (allow := file.consent.spec.allow):
-                violations = self.scripts.find_changes(allow, give)
-            unmet = [] if violations else self.list_unmet(offer, give)
-            consent = file.consent.with_request(offer, now, [*violations, *unmet])
-            ledgers = overview.describe(RunDir(self.folder.parent))
-            consent = consent.with_status(ledgers=ledgers, resident=self.resident)
-            consent = self._with_facts(consent, offer, file.consent)
-            consent = earlier.with_record(consent, file.consent, now)
-        except InvalidOffer as invalid:
-            return ConsentDecision(file.consent, [str(invalid)])
-        if self.scripts is not None:  # an editor or an older version may have written the consent
+            consent, found = evaluate(
+                old,
+                offer,
+                now,
+                self._describe_context(offer, old),
+                check_code=lambda: self._check_scripts(old.spec.allow, give),
+                check_site=lambda: self.check_site(offer, give),
+            )
+        except InvalidOffer as error:
+            return ConsentDecision(old, [blockers.build(Reason.INVALID_REQUEST, str(error))])
+        ledgers = overview.describe(RunDir(self.folder.parent))
+        consent = consent.with_status(ledgers=ledgers, resident=self.resident)
+        if self.scripts is not None:
+            consent = _with_scripts(consent, self.scripts)
+            # An editor or an older version may have written the consent.
             self._copy_scripts(name, consent.spec.allow, self.scripts.find_folder(give))
-        has_new_status = is_newest and consent.status != file.consent.status
+        has_new_status = is_newest and consent.status != old.status
         if has_new_status and name not in self._broken_since:
             self._write_status(name, consent)
-        return ConsentDecision(consent, violations, unmet, give.base_folder is not None)
+        return ConsentDecision(consent, found, give.base_folder is not None)
 
     def _write_status(self, name: str, consent: Consent) -> None:
         """The status only informs the owner, so after a failure the next check tries again.
@@ -120,8 +139,7 @@ class FileConsentStore(ConsentFolder):
         else:
             self._unwritable.discard(name)
 
-    def _with_facts(self, consent: Consent, offer: Offer, old: Consent) -> Consent:
-        """Add the scripts' digests to the recorded request, and what else the question shows."""
+    def _describe_context(self, offer: Offer, old: Consent) -> RequestContext:
         context = self.coordinator.describe(offer, old)
         context = context.replace(site_roster=self.roster or NO_ROSTER)
         if (terms := self._find_terms(offer)) is not None:
@@ -132,14 +150,7 @@ class FileConsentStore(ConsentFolder):
             context = context.replace(identity_folder=str(self.identity.folder.resolve()))
         if inherited := os.environ.get(DATA_ENV):
             context = context.replace(data_folder=escape.line(inherited)[:8192])
-        if self.scripts is not None and (asked := consent.status.asked) is not None:
-            found = self.scripts.scan(asked, consent.spec.give)
-            consent = consent.with_status(asked=asked.replace(scripts=dict(found.digests)))
-            context = context.replace(
-                scripts_folder=escape.line(str(self.scripts.find_folder(consent.spec.give))),
-                has_unchecked_scripts=None if found.is_complete else True,
-            )
-        return with_context(consent, context)
+        return context
 
     def prompt(self, offer: Offer) -> None:
         name = consent_name(offer)
@@ -180,31 +191,33 @@ class FileConsentStore(ConsentFolder):
     def _find_terms(self, offer: Offer) -> RosterTerms | None:
         return self.terms if offer.task.roster == self.roster else None
 
-    def _check_roster(self, offer: Offer) -> Iterator[str]:
+    def _check_roster(self, offer: Offer) -> Iterator[Blocker]:
         """Explain why the training's roster is not the one that the site has accepted."""
         wanted = offer.task.roster
         is_invited = self.identity is not None and self.roster is None
         if is_invited and wanted is None:
             # Otherwise a coordinator could invite a site to seal its updates, and then not seal.
-            yield "the training has no roster, but this site was invited to sign its updates"
+            message = "the training has no roster, but this site was invited to sign its updates"
+            yield blockers.build(Reason.ROSTER_MISMATCH, message)
         if wanted == self.roster:
             return
         is_proposed = wanted is not None and offer.task.uid in self.coordinator.list_rosters()
         if is_invited or (is_proposed and self.identity is not None):
-            yield from NOT_ACCEPTED
-        elif self.roster is None:
-            yield "the training needs signed updates; start the agent with --identity"
+            yield blockers.ROSTER_NOT_ACCEPTED
+            return
+        if self.roster is None:
+            message = "the training needs signed updates; start the agent with --identity"
         elif wanted is None:
-            yield (
+            message = (
                 "the training has no roster, but this site has an identity; add the roster, or "
                 "start the agent without --identity"
             )
         else:
-            message = f"the training has the roster {wanted}, but the site accepted {self.roster}"
-            yield f"{message}; correct the training, or run `fedtrain keys accept`"
-
-    def answer_command(self, offer: Offer) -> str:
-        return f"fedtrain consent {consent_name(offer)} {self.flags}"
+            message = (
+                f"the training has the roster {wanted}, but the site accepted {self.roster}; "
+                "correct the training, or run `fedtrain keys accept`"
+            )
+        yield blockers.build(Reason.ROSTER_MISMATCH, message)
 
     def allow(self, offer: Offer) -> None:
         """Change the consent for the offer, so that it allows the coordinator's last request."""
@@ -224,29 +237,27 @@ class FileConsentStore(ConsentFolder):
                 escape.line(f"the data of {name} is {request_text.describe_data(consent, spec)}")
             )
         if person.needs_answer(spec) and not spec.give.person and (guess := find_person(spec)):
-            remedy = f"correct it with `{self.answer_command(offer)}`"
+            remedy = f"correct it with `fedtrain consent {name} {self.flags}`"
             what = person.describe(guess, spec.allow)
             self.log(f"{name}: the coordinator guesses that {what}; {remedy}")
 
     def update_status(self, name: str, **fields: object) -> None:
         yaml_file.update(self._path(name), status=self.read(name).status.replace(**fields))
 
-    def find_changed_scripts(self, request: CheckRequest) -> Sequence[str]:
-        return self.scripts.find_changes(request.allow, request.give) if self.scripts else ()
+    def find_changed_scripts(self, request: CheckRequest) -> Sequence[Blocker]:
+        return self._check_scripts(request.allow, request.give)
 
-    def list_unmet(self, offer: Offer, give: SiteSettings) -> Sequence[str]:
-        return [
-            *check_answers(offer.trainer, give),
-            *(
-                [_NEEDS_KUBERNETES]
-                if any(getattr(give.trainer, name) for name in OWNER_FIELDS)
-                else ()
-            ),
-            *self._check_roster(offer),
-            *shared_noise.check_task(offer.task, self._find_terms(offer)),
-            *(check_base_copy(offer) if give.base_folder is None else ()),
-            *privacy_ledgers.check_start(RunDir(self.folder.parent), offer, give),
-        ]
+    def _check_scripts(self, allow: Permissions | None, give: SiteSettings) -> list[Blocker]:
+        return self.scripts.find_changes(allow, give) if self.scripts and allow else []
+
+    def check_site(self, offer: Offer, give: SiteSettings) -> Sequence[Blocker]:
+        found = list(self._check_roster(offer))
+        if any(getattr(give.trainer, name) for name in OWNER_FIELDS):
+            found.insert(0, blockers.build(Reason.SETTING_NEEDED, _NEEDS_KUBERNETES))
+        found += check_request(offer, give, self._find_terms(offer))
+        if give.base_folder is None:
+            found += check_base_copy(offer)
+        return [*found, *privacy_ledgers.check_start(RunDir(self.folder.parent), offer, give)]
 
     def check_network(self) -> None:
         """Do nothing, because a machine has no NetworkPolicies."""
@@ -257,3 +268,16 @@ class FileConsentStore(ConsentFolder):
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)
         yaml_file.update(self._path(name), status=self.read(name).status_after_upload(size, now))
+
+
+def _with_scripts(consent: Consent, scripts: SiteScripts) -> Consent:
+    """Add the scripts' digests to the recorded request."""
+    asked, context, give = consent.status.asked, consent.status.context, consent.spec.give
+    assert asked is not None
+    assert context is not None
+    found = scripts.scan(asked, give)
+    context = context.replace(
+        scripts_folder=escape.line(str(scripts.find_folder(give))),
+        has_unchecked_scripts=None if found.is_complete else True,
+    )
+    return consent.with_status(asked=asked.replace(scripts=dict(found.digests)), context=context)

@@ -10,12 +10,15 @@ import os
 import shlex
 from collections.abc import Iterable, Mapping
 
+from fedoperator.api.consent import Blocker
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.agent.ledger import charges
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.records import nofollow
+from fedoperator.sites.records.consent import blockers
+from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.ledger import location
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain.contract import ROSTER_FILE, UPDATE_FILE, ParticipantTask, Receipt, Role, decode_task
@@ -40,8 +43,10 @@ def has_share(task: ParticipantTask) -> bool:
     return task.shared_noise is not None and task.role is Role.TRAIN
 
 
-def check_start(task: ParticipantTask, part: Location, ledgers: Mapping[str, Ledger]) -> list[str]:
-    """Why a participant may not join a training, for the coordinator and then for the owner.
+def check_start(
+    task: ParticipantTask, part: Location, ledgers: Mapping[str, Ledger]
+) -> list[Blocker]:
+    """Why a participant may not join a training.
 
     Raises LedgerError and OSError. ledgers: all of the site, by name.
     """
@@ -54,16 +59,16 @@ def check_start(task: ParticipantTask, part: Location, ledgers: Mapping[str, Led
     try:
         ledger_shared.check_alone(first, _list_updates(ledgers.values()))
     except ledger.SharedNoiseError as error:
-        return ["with shared noise, a site takes part with one participant and ledger", str(error)]
+        message = "with shared noise, a site takes part with one participant and ledger"
+        return [blockers.build(Reason.UNFIT_FOR_SHARED_NOISE, message, str(error))]
     spent = [event for one in ledgers[part.name].site for event in one.events()]
     try:
         ledger_shared.check_room(first, spent, ledgers[part.name].limits_for(task.uid))
     except ledger.SharedNoiseError as error:
         path = shlex.quote(str(part.whole.old_folder))
-        return [
-            "the site's privacy limit has no room for all rounds of the training",
-            f"{error} with `fedtrain privacy limit EPSILON --folder {path}`",
-        ]
+        message = "the site's privacy limit has no room for all rounds of the training"
+        remedy = f"{error} with `fedtrain privacy limit EPSILON --folder {path}`"
+        return [blockers.build(Reason.NO_ROOM, message, remedy)]
     return []
 
 

@@ -25,6 +25,7 @@ from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.runner.base import Host, Runner, is_misplaced
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence, build_pod_workload
+from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent, is_expired, parse_consent
 from fedtrain.contract import HUB_ENV, SITE_HUB_ENV
 
@@ -68,8 +69,8 @@ class JobRunner(Runner):
 
     def create_job(self, offer: Offer, consent: Consent, residence: Residence | None) -> None:
         """Create the Job for a task; with a `residence`, its pods take further ones."""
-        # A trial starts even if its consent has unmet requirements.
-        if refused := "; ".join(self._chart.find_refused(consent.spec.give.trainer)):
+        # A trial starts even if its consent has blockers.
+        if refused := "; ".join(list_lines(self._chart.find_refused(consent.spec.give.trainer))):
             raise errors.RequestRejected(refused)
         owner = self._namespace.consents[consent.name]["metadata"]["uid"]
         workload = build_pod_workload(
@@ -98,7 +99,7 @@ class JobRunner(Runner):
             offer = Offer.from_document(json.loads(text))
         except (KeyError, json.JSONDecodeError, InvalidOffer):
             return self._is_training_allowed(job, now)  # another version started the Job
-        return not consents.check(offer, now, is_newest=False).violations
+        return not consents.check(offer, now, is_newest=False).lacks_consent
 
     def _is_training_allowed(self, job: Object, now: datetime) -> bool:
         """Whether the consent that owns a Job still allows its training. The other fields are

@@ -56,7 +56,7 @@ class ProcessRunner(Host):
 
     def is_allowed(self, workload: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
         # A new agent kills the processes of the last one, so it knows every unfinished offer.
-        return not consents.check(self._offers[workload.name], now, is_newest=False).violations
+        return not consents.check(self._offers[workload.name], now, is_newest=False).lacks_consent
 
     def stop(self, workload: WorkloadStatus) -> None:
         self._offers.pop(workload.name, None)

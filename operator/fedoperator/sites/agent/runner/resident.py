@@ -204,7 +204,7 @@ class ResidentRunner(Runner):
                 task, script.checked_at = script.task, time.monotonic()
         if task is None:
             return self._host.is_allowed(workload, consents, now)
-        return not consents.check(task.offer, now, is_newest=False).violations
+        return not consents.check(task.offer, now, is_newest=False).lacks_consent
 
     def stop(self, workload: WorkloadStatus) -> None:
         self._queued.pop(workload.name, None)
@@ -468,5 +468,4 @@ def _describe(offer: Offer) -> str:
 def _has_consent(task: Task, consents: ConsentStore, now: datetime) -> bool:
     """Whether the task's consent is unchanged, and would let it start now."""
     decision = consents.check(task.offer, now, is_newest=False)
-    is_met = not decision.violations and not decision.unmet
-    return is_met and task.has_same_terms(decision.consent)
+    return not decision.blockers and task.has_same_terms(decision.consent)

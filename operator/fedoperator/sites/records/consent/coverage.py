@@ -15,8 +15,9 @@ import pydantic
 
 from fedoperator.api import API_VERSION, accelerators, openapi
 from fedoperator.api.consent import (
+    BLOCKERS_LIMIT,
     KIND,
-    REFUSALS_LIMIT,
+    Blocker,
     ConsentSpec,
     ConsentStatus,
     HubBaseModel,
@@ -33,6 +34,8 @@ from fedoperator.api.trainer import Resources, TrainerFields, processes_per_node
 from fedoperator.api.validation import messages, validate
 from fedoperator.api.validation.validate import FieldProblem
 from fedoperator.protocol.offers import InvalidOffer, Offer
+from fedoperator.sites.records.consent import blockers
+from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 from fedtrain.contract import ParticipantTask
 
@@ -66,7 +69,7 @@ _RECIPE_LENGTHS = frozenset({"steps", "epochs", "seconds"})
 parameter may have any value, a consent that names one of them has allowed as much as the others."""
 
 _MAX_VALUE_LENGTH = 300
-"""Maximum length of a field's value in a refusal, in characters; a longer value is cut."""
+"""Maximum length of a field's value in a blocker, in characters; a longer value is cut."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,15 +94,25 @@ class Consent:
         first, second = (one.spec.model_dump(exclude={"check"}) for one in (self, other))
         return first == second
 
-    def with_request(self, offer: Offer, now: datetime, blockers: Sequence[str]) -> Self:
+    @property
+    def is_refused(self) -> bool:
+        """Whether the owner refuses the last training that has asked."""
+        return self.status.asked is not None and self.spec.refuse == self.status.asked.training
+
+    def with_request(self, offer: Offer, now: datetime, found: Sequence[Blocker]) -> Self:
         """Record the offer, and what blocks it, in the status. Raises InvalidOffer."""
         requested = build_request(offer)
-        allow, state = self.spec.allow, "Asked" if blockers else "Allowed"
+        allow, state = self.spec.allow, "Asked" if found else "Allowed"
         if self.spec.refuse == requested.training:
             state = "Refused"
         elif allow is not None and allow.training == requested.training and is_expired(allow, now):
             state = "Over"
-        changes = {"asked": requested, "state": state, "refusals": list(blockers)}
+        changes: dict[str, object] = {
+            "asked": requested,
+            "state": state,
+            "blockers": list(found[:BLOCKERS_LIMIT]),
+            "refusals": blockers.list_lines(found)[:BLOCKERS_LIMIT],
+        }
         if (sent := self._current_counters()) != self.status.sent:
             changes["sent"] = sent
         return self.with_status(**changes)
@@ -201,20 +214,19 @@ def _request_shared_noise(task: ParticipantTask) -> dict[str, object] | None:
     return {"sampleRate": task.shared_noise.get("rate"), "rounds": task.budget["rounds"]}
 
 
-def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
-    """A message for each field of the offer that the consent does not cover."""
+def find_blockers(consent: Consent, offer: Offer, now: datetime) -> list[Blocker]:
+    """A blocker for each field of the offer that the consent does not cover."""
     allow = consent.spec.allow
     if consent.spec.refuse == offer.task.uid:
-        return ["the data owner has refused this training"]
+        return [blockers.build(Reason.REFUSED, "the data owner has refused this training")]
     if allow is None:
-        return ["the data owner has not answered this request"]
+        return [blockers.UNANSWERED]
     try:
         requested = build_request(offer)
     except InvalidOffer as invalid:
-        return [str(invalid)]
-    found = [
-        *(f"{name}: a consent cannot allow this field" for name in _list_unknown_fields(offer)),
-        *_check_scope(consent.name, allow, offer, now),
+        return [blockers.build(Reason.INVALID_REQUEST, str(invalid))]
+    unknown = [f"{name}: a consent cannot allow this field" for name in _list_unknown_fields(offer)]
+    differences = [
         *_check_command(allow, requested),
         *_check_base_model(allow.base, requested.base),
         *_check_outputs(allow, offer),
@@ -223,7 +235,12 @@ def find_violations(consent: Consent, offer: Offer, now: datetime) -> list[str]:
         *(() if allow.roster is None else _check_equal("roster", requested.roster, allow.roster)),
         *_check_resources(allow.most, requested.most),
     ]
-    return found[:REFUSALS_LIMIT]
+    found = [
+        *(blockers.build(Reason.INVALID_REQUEST, message) for message in unknown),
+        *_check_scope(consent.name, allow, offer, now),
+        *(blockers.build(Reason.NOT_COVERED, message) for message in differences),
+    ]
+    return found[:BLOCKERS_LIMIT]
 
 
 def _list_unknown_fields(offer: Offer) -> list[str]:
@@ -233,14 +250,17 @@ def _list_unknown_fields(offer: Offer) -> list[str]:
     return sorted((task | trainer) - CHECKED_FIELDS - UNCHECKED_FIELDS)
 
 
-def _check_scope(name: str, allow: Permissions, offer: Offer, now: datetime) -> Iterator[str]:
+def _check_scope(name: str, allow: Permissions, offer: Offer, now: datetime) -> Iterator[Blocker]:
     """Check that the consent `name` is for this participant, this training and this time."""
     if (requested := consent_name(offer)) != name:
-        yield f"participant: the request is for {requested}, not {name}"
+        message = f"participant: the request is for {requested}, not {name}"
+        yield blockers.build(Reason.INVALID_REQUEST, message)
     if allow.training != offer.task.uid:
-        yield "this is a new training of the same name, so it needs a new consent"
+        message = "this is a new training of the same name, so it needs a new consent"
+        yield blockers.build(Reason.NEW_TRAINING, message)
     if is_expired(allow, now):
-        yield f"until: the consent expired at {allow.until:%Y-%m-%d %H:%M %Z}"
+        message = f"until: the consent expired at {allow.until:%Y-%m-%d %H:%M %Z}"
+        yield blockers.build(Reason.EXPIRED, message)
 
 
 def is_expired(allow: Permissions, now: datetime) -> bool:

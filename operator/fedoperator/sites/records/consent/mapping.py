@@ -8,7 +8,7 @@ from fedoperator.api import recipe_labels
 from fedoperator.api.consent import ConsentSpec, RequestContext
 from fedoperator.api.recipe_columns import ColumnRoles, describe_groups
 from fedoperator.api.validation.messages import closest_match
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import OptionError, UsageError
 from fedoperator.sites.records.consent import recipe_command, recipe_text
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
@@ -50,7 +50,7 @@ def with_encoding(consent: Consent, spec: ConsentSpec, name: str) -> ConsentSpec
     try:
         give = spec.give.replace(encoding=normalize_encoding(name))
     except ValueError as error:
-        raise UsageError(f"--encoding {error}") from error
+        raise OptionError("encoding", f"{error}") from error
     if RecipeCommand.parse(spec.allow) is None:
         raise UsageError(
             f"{consent.name} does not ask for one of fedtrain's recipes, so its script decides "
@@ -77,12 +77,12 @@ def _add_columns(
             raise UsageError("name the column that identifies a person with --person-column")
         if role not in roles or not name:
             known = ", ".join(roles)
-            raise UsageError(f"--column {text[:80]!r} is not ROLE=NAME with a role of {known}")
+            raise OptionError("column", f"{text[:80]!r} is not ROLE=NAME with a role of {known}")
         if role in given and role != "context":
-            raise UsageError(f"--column names two columns as {role}; remove one")
+            raise OptionError("column", f"names two columns as {role}; remove one")
         given.setdefault(role, []).append(name)
     if not info.can_combine(given):
-        raise UsageError(f"--column: {describe_groups(info)}")
+        raise OptionError("column", f"{describe_groups(info)}")
     before = {} if earlier is None else earlier.to_dict()
     kept = {role: name for role, name in before.items() if info.can_combine({*given, role})}
     added = {role: names if role == "context" else names[0] for role, names in given.items()}
@@ -91,7 +91,7 @@ def _add_columns(
     except pydantic.ValidationError as error:
         remedy = "use 1 to 256 characters without $( and $$, and at most 16 columns as context"
         role = str(error.errors()[0]["loc"][0])
-        raise UsageError(f"--column cannot take this value for {role}; {remedy}") from error
+        raise OptionError("column", f"cannot take this value for {role}; {remedy}") from error
 
 
 def _add_labels(
@@ -101,13 +101,15 @@ def _add_labels(
     if not targets:
         raise UsageError("this recipe has no labels; leave out --map-label")
     if not all(text == text.encode(errors="replace").decode() for text in texts):
-        raise UsageError("--map-label has bytes that are not UTF-8; check your terminal's encoding")
+        raise OptionError(
+            "map-label", "has bytes that are not UTF-8; check your terminal's encoding"
+        )
     entries = [_split_entry(text, targets) for text in texts]
     if problem := next(recipe_labels.check_words([word for word, _ in entries]), None):
-        raise UsageError(f"--map-label: {problem}")
+        raise OptionError("map-label", f"{problem}")
     merged = merge_label_maps(earlier, dict(entries))
     if len(merged) > recipe_labels.LABELS_LIMIT:
-        raise UsageError(f"--map-label can map at most {recipe_labels.LABELS_LIMIT} words")
+        raise OptionError("map-label", f"can map at most {recipe_labels.LABELS_LIMIT} words")
     return merged
 
 
@@ -121,10 +123,14 @@ def _split_entry(text: str, targets: dict[str, str]) -> tuple[str, str]:
     ]
     if len(found) == 1:
         return found[0]
-    option = f"--map-label {text[:80]!r}"
+    shown = repr(text[:80])
     if found:
-        raise UsageError(f"{option} can be read in two ways; write it into spec.give.labelMap")
+        raise OptionError(
+            "map-label", f"{shown} can be read in two ways; write it into spec.give.labelMap"
+        )
     near = closest_match(splits[-1][1], targets.values()) if splits else None
     hint = f"did you mean {recipe_text.list_labels([near])}?" if near else None
     hint = hint or f"use one of {recipe_text.list_labels(list(targets.values()))}"
-    raise UsageError(f"{option} is not WORD=LABEL with one of the recipe's labels; {hint}")
+    raise OptionError(
+        "map-label", f"{shown} is not WORD=LABEL with one of the recipe's labels; {hint}"
+    )

@@ -11,7 +11,14 @@ from typing import TypeVar
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.sites.records.consent import earlier, layout, person, request_text, roster_check
+from fedoperator.sites.records.consent import (
+    blockers,
+    earlier,
+    layout,
+    person,
+    request_text,
+    roster_check,
+)
 from fedoperator.sites.records.consent.comparison import (
     WARNING,
     Comparison,
@@ -171,12 +178,12 @@ def format_request(
         lines += ["", *_RESIDENT_NOTE.format(consent.status.resident).splitlines()]
     comparison, old = comparison or Comparison(), consent.spec.allow
     is_renewal = old is not None and old.training == spec.allow.training
-    if is_renewal and not consent.status.refusals:
+    blocked_by = blockers.list_lines(blockers.read(consent.status))
+    if is_renewal and not blocked_by:
         lines += ["", "The current consent covers this request."]
     elif is_renewal:
-        # Refusals quote the coordinator too, so they go above the facts that must stay in sight.
-        blockers = layout.format_rows(("Blocked by", one) for one in consent.status.refusals)
-        lines[1:1] = ["", *blockers]
+        # Blockers quote the coordinator too, so they go above the facts that must stay in sight.
+        lines[1:1] = ["", *layout.format_rows(("Blocked by", one) for one in blocked_by)]
         lines += ["", "The current consent does not let the task start; see 'Blocked by' above."]
     if comparison.changes is not None and (comparison.changes.items or not is_renewal):
         lines[1:1] = ["", *format_changes(comparison.changes)]

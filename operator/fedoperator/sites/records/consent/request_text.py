@@ -102,6 +102,17 @@ def describe_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = Fal
     return "no folder is set"
 
 
+def find_data_folder(consent: Consent, spec: ConsentSpec) -> str | None:
+    """Without Kubernetes, the folder that the script gets as its data, whoever has chosen it."""
+    context = consent.status.context or RequestContext()
+    theirs = {} if spec.allow is None else spec.allow.env
+    return spec.give.env.get(DATA_ENV, theirs.get(DATA_ENV, context.data_folder))
+
+
+def has_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> bool:
+    return (spec.give.data if on_cluster else find_data_folder(consent, spec)) is not None
+
+
 def is_inherited(consent: Consent, spec: ConsentSpec) -> bool:
     """Whether `spec` gives a training the data that the owner had chosen for another one."""
     old = consent.spec

@@ -12,15 +12,10 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime import roster_terms
 from fedoperator.runtime.roster_terms import RosterTerms
+from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.common import installation
 from fedtrain.contract import ROSTER_FILE
-
-NOT_ACCEPTED = (
-    "the data owner has not accepted the roster yet",
-    "compare it with the other members on the web page, or with `fedtrain site roster`",
-)
-"""Why a task waits while a roster is proposed, and the remedy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +92,8 @@ def describe_mismatch(consent: Consent) -> str | None:
         remedy = "Ask the coordinator to add the roster."
         return f"Your site signs its updates, but the training has no roster, {refusal}. {remedy}"
     if context.proposed_roster:
-        return f"Nothing runs until you have accepted the roster; {NOT_ACCEPTED[1]}."
+        how = blockers.ROSTER_NOT_ACCEPTED.remedy
+        return f"Nothing runs until you have accepted the roster; {how}."
     remedy = "Get the roster from the coordinator, and run `fedtrain keys accept`"
     if own == NO_ROSTER:
         text = f"Your site has no identity for the roster {asked.roster}, {refusal}"

@@ -16,9 +16,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from fedoperator.api.consent import SCRIPTS_LIMIT, Permissions, SiteSettings
+from fedoperator.api.consent import SCRIPTS_LIMIT, Blocker, Permissions, SiteSettings
 from fedoperator.common.files import open_regular
 from fedoperator.common.formatting import truncate
+from fedoperator.sites.records.consent import blockers
+from fedoperator.sites.records.consent.blockers import Reason
 from fedtrain.contract import DATA_ENV
 
 FOLDERS_LIMIT = 500
@@ -281,12 +283,15 @@ class SiteScripts:
         excluded = [self.out, *(folder / path for path in own if path)]
         return self._scanner.scan(folder, [*request.command, *request.args], excluded)
 
-    def find_changes(self, allow: Permissions, give: SiteSettings) -> list[str]:
-        """Why `allow` no longer covers the scripts, or nothing. Only the first message may leave
-        the site."""
+    def find_changes(self, allow: Permissions, give: SiteSettings) -> list[Blocker]:
+        """Why `allow` no longer covers the scripts, or nothing."""
         if allow.scripts is None:
             return []
         folder, found = self.find_folder(give), self.scan(allow, give)
         changes = self._scanner.find_changes(folder, allow.scripts, found)
         named = [truncate(change, 500) for change in itertools.islice(changes, _MAX_CHANGES)]
-        return [SCRIPTS_CHANGED, *named] if named else []
+        return (
+            [blockers.build(Reason.SCRIPTS_CHANGED, SCRIPTS_CHANGED, details=named)]
+            if named
+            else []
+        )

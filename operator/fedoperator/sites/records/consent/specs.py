@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec, Permissions, RequestContext, SiteSettings
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import OptionError, UsageError
 from fedoperator.sites.records.consent import script_digests
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand, keep_fitting
@@ -22,6 +22,14 @@ def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
     if _may_report_counts(allow, consent.status.context or RequestContext()):
         allow = allow.model_copy(update={"counts": True})
     return consent.spec.replace(allow=allow, refuse=None, give=carry_over(consent.spec, allow))
+
+
+def allows_last_request(consent: Consent) -> bool:
+    """Whether the spec is what `allow_spec` makes of the request in the status."""
+    allow, asked = consent.spec.allow, consent.status.asked
+    if allow is None or asked is None:
+        return False
+    return allow.replace(until=None, counts=None).to_dict() == asked.to_dict()
 
 
 def carry_over(old: ConsentSpec, request: Permissions) -> SiteSettings:
@@ -54,9 +62,10 @@ def _may_report_counts(request: Permissions, context: RequestContext) -> bool:
 def with_live_loss(consent: Consent, spec: ConsentSpec, is_allowed: bool) -> ConsentSpec:
     """`spec` with or without liveLoss. Raises UsageError if the site could not follow it."""
     if is_allowed and not (consent.status.context or RequestContext()).can_set_live_loss:
-        raise UsageError(
-            "--live-loss needs an agent of 0.4.0 or later, and on a cluster its CRDs; upgrade the "
-            "site and wait for the next offer, or leave it off"
+        raise OptionError(
+            "live-loss",
+            "needs an agent of 0.4.0 or later, and on a cluster its CRDs; upgrade the "
+            "site and wait for the next offer, or leave it off",
         )
     return spec.replace(live_loss=is_allowed or None)  # an older agent also rejects false
 

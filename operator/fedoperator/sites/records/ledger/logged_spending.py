@@ -21,11 +21,13 @@ _USUAL_DELTA = 1e-5
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """What one ledger lacks. `limit` is None unless the owner must set it again."""
+    """What one ledger lacks. `limit` is None unless the owner must set it again, and `first`
+    is the gap that the first of the `remedies` is about, if any."""
 
     limit: Limit | None
     trainings: Sequence[str]
     remedies: Sequence[str]
+    first: gaps.Gap | None = None
 
     def describe(self) -> str:
         lost = [f"your limit of epsilon {self.limit.epsilon:.15g}"] if self.limit else []
@@ -130,17 +132,21 @@ def _compare(logged: _Logged, name: str, known: Ledger, parts: Sequence[Ledger])
     # A backup may have an earlier, higher limit.
     if any(one <= logged.chosen.get(name, one) for one in known.owner_limits):
         limit = None
-    trainings, remedies = set(), []
+    trainings, found = set(), []
     for (where, uid, participant), (training, own) in logged.sent.items():
         if where == name:
             partners = {part for key, (_, part) in logged.sent.items() if key[1] == uid} - {own}
             candidates = [part for part in parts if part.folder.name not in partners]
-            for remedy in gaps.explain([training], participant, known, candidates, limit):
+            for gap in gaps.find([training], participant, known, candidates, limit):
                 trainings.add(training.name)
-                remedies.append(remedy)
-    if limit is not None and (advice := gaps.advise_limit(known, limit)) not in "".join(remedies):
-        remedies.insert(0, f"restore the ledger, or {advice}")
-    return Loss(limit, sorted(trainings), remedies)
+                found.append(gap)
+    remedies = [gap.message for gap in found]
+    # The remedy for a whole training begins with the limit, if the ledger has none.
+    is_advised = not known.owner_limits and any(gap.chargeable for gap in found)
+    if limit is not None and not is_advised:
+        advice = f"restore the ledger, or {gaps.advise_limit(known, limit)}"
+        return Loss(limit, sorted(trainings), [advice, *remedies])
+    return Loss(limit, sorted(trainings), remedies, found[0] if found else None)
 
 
 def _read_log(root: Path) -> _Logged:

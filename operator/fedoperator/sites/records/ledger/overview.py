@@ -1,22 +1,12 @@
 """Says what a site's privacy ledgers have spent, and what they lack."""
 
-import re
-from collections.abc import Sequence
-
 from fedoperator.api.consent import LEDGERS_LIMIT
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.ledger import location, logged_spending
 from fedoperator.sites.records.ledger.location import Location
-from fedtrain.contract.spending import PrivateTraining
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 
-LACKS_TRAININGS = "the site's privacy ledger lacks earlier trainings"
-NO_BUDGET = "the data owner has set a privacy limit, and the task has no privacy budget"
-_CHARGE = re.compile(
-    r"`fedtrain privacy charge (\S+) --participant (\S+) --name (\S+) "
-    r"--epsilon ([-+.e\d]+) --delta ([-+.e\d]+)( --shared-noise)? --folder "
-)
 _NOT_COMPARED = "No work starts, because a ledger or the audit log cannot be read."
 
 
@@ -39,23 +29,6 @@ def describe(folder: RunDir) -> dict[str, str]:
         return {name: f"{text} {_NOT_COMPARED}"[:2000] for name, text in found.items()}
     found |= {name: loss.summarize() for name, loss in losses.items()}
     return dict(list(found.items())[:LEDGERS_LIMIT])
-
-
-def read_missing(refusals: Sequence[str]) -> tuple[PrivateTraining, str] | None:
-    """The training and participant that `check_start` has asked the owner to charge, according to
-    a consent's status. Other refusals may quote the coordinator, so they are not searched."""
-    if list(refusals[-2:-1]) != [LACKS_TRAININGS] or not (found := _CHARGE.search(refusals[-1])):
-        return None
-    uid, participant, name, epsilon, delta, shared = found.groups()
-    training = PrivateTraining(
-        name=name,
-        uid=uid,
-        epsilon=float(epsilon),
-        delta=float(delta),
-        shares_noise=bool(shared),
-        accepted={},
-    )
-    return training, participant
 
 
 def read_whole(whole: Location) -> Ledger:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from fedoperator.api.consent import CheckReport, Permissions, Person
+from fedoperator.common import escape
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.sites.records.consent.layout import Row, quote
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
@@ -136,6 +137,11 @@ def describe_records(
             "the check's details."
         )
     return lines
+
+
+def read_rows(report: CheckReport) -> list[Row]:
+    """The topic and the text of each finding, which `status.check` stores as one line."""
+    return [escape.line(finding).partition(": ")[::2] for finding in report.findings]
 
 
 def suggest_mapping(allow: Permissions, report: CheckReport, details: Sequence[str]) -> list[Row]:

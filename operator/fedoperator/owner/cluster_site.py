@@ -1,17 +1,23 @@
-"""Reads and answers the FederatedConsents in a site's cluster, on behalf of the data owner."""
+"""A site on a cluster, whose owner reads and writes the objects of its namespace."""
 
 import base64
+from collections.abc import Callable
 from dataclasses import replace
 from http import HTTPStatus
+from pathlib import Path
 
 from fedoperator.api.consent import PLURAL, ConsentSpec
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.client.kube import ApiError, Document, KubeClient
+from fedoperator.client.volumes import pod_exec
 from fedoperator.common.errors import UsageError
-from fedoperator.owner import allowlist_sync
+from fedoperator.owner import allowlist_sync, claim_reader
+from fedoperator.owner.ledger.commands import build_arguments
+from fedoperator.owner.site import KEY_FILE, Site, Snapshot
 from fedoperator.runtime import roster_terms
-from fedoperator.sites.records.consent import coverage, roster_check
+from fedoperator.sites.records.consent import blockers, coverage, roster_check
 from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.storage import CLAIM
 from fedtrain.contract import ROSTER_FILE
 
 IDENTITY_SECRET = "fedtrain-identity"  # noqa: S105 (the name of a Secret)
@@ -19,12 +25,13 @@ IDENTITY_SECRET = "fedtrain-identity"  # noqa: S105 (the name of a Secret)
 even for a training without a roster, which the agent then refuses."""
 
 _TRIES = 10
+_ROOT_IN_POD = Path("/site")
 
 
-class ClusterConsentStore:
-    """Reads and saves the FederatedConsents in the namespace of the client `server`."""
+class ClusterSite(Site):
+    """The site in the namespace of the client `server`."""
 
-    site = "this cluster"
+    name = "this cluster"
 
     def __init__(self, server: KubeClient) -> None:
         self.server = server
@@ -32,7 +39,6 @@ class ClusterConsentStore:
         self.flags = f"-n {server.namespace}"
 
     def read(self, name: str) -> Consent:
-        """Raises UsageError if the FederatedConsent is missing or invalid."""
         path, namespace = self.server.resource_path(PLURAL), self.server.namespace
         found = self.server.read(f"{path}/{name}")
         if found is None:
@@ -47,17 +53,58 @@ class ClusterConsentStore:
             raise UsageError("\n".join(map(str, problems)))
         return read
 
-    def read_all(self) -> dict[str, Consent | None]:
-        """All consents by name, with None for an invalid one. Empty for a user who may only read
-        single ones, so that they can still answer."""
+    def read_all(self) -> list[Consent]:
+        """Empty for a user who may only read single consents, so that they can still answer."""
         try:
-            documents = list(self.server.list(self.server.resource_path(PLURAL)))
+            found = self.take_snapshot()
         except ApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-            return {}
-        parsed = (coverage.parse_consent(one["metadata"]["name"], one) for one in documents)
-        return {consent.name: None if problems else consent for consent, problems in parsed}
+            return []
+        return [consent for consent in found.consents if consent.name not in found.errors]
+
+    def take_snapshot(self, wanted: str | None = None) -> Snapshot:
+        server = self.server
+        if wanted is None:
+            documents = list(server.list(server.resource_path(PLURAL)))
+        elif (document := server.read(server.resource_path(PLURAL, wanted))) is not None:
+            documents = [document]
+        else:
+            what = f"namespace {server.namespace} has no FederatedConsent {wanted}"
+            remedy = "check the namespace (-n), or pass the agent's directory as --out"
+            raise UsageError(f"{what}; {remedy}")
+        parsed = [coverage.parse_consent(one["metadata"]["name"], one) for one in documents]
+        errors = {consent.name: str(problems[0]) for consent, problems in parsed if problems}
+        consents = sorted((consent for consent, _ in parsed), key=lambda consent: consent.name)
+        return Snapshot(self, consents, errors)
+
+    def exists(self) -> bool:
+        """Whether the namespace has a site's consents or its agent's claim."""
+        server = self.server
+        if server.list(server.resource_path(PLURAL)):
+            return True
+        return server.read(server.core_path("persistentvolumeclaims", CLAIM)) is not None
+
+    def read_identity(self, consent: Consent) -> tuple[bytes, bytes]:
+        name = _name_secret(consent)
+        if (secret := self.server.read(self.server.core_path("secrets", name))) is None:
+            remedy = "name the Secret with your site's identity in the consent"
+            raise UsageError(f"the roster cannot be checked without the Secret {name}; {remedy}")
+        return _decode(secret, KEY_FILE), _decode(secret, ROSTER_FILE)
+
+    def store_roster(self, consent: Consent, text: str) -> None:
+        path = self.server.core_path("secrets", _name_secret(consent))
+        self.server.merge_patch(path, {"stringData": {ROSTER_FILE: text}})
+
+    def change_ledger(self, name: str, *words: str) -> None:
+        command = ["python", *build_arguments(_ROOT_IN_POD, name, words)]
+        server = self.server.fork()
+        if not (agents := claim_reader.list_agents(server)):
+            raise UsageError(
+                f"the agent keeps the ledger; start it in namespace {server.namespace}"
+            )
+        with pod_exec.execute(server, agents[0]["metadata"]["name"], "agent", command) as stream:
+            stream.finish()
 
     def add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
         """The consent as a request shows it, with the facts from the roster in the identity's
@@ -68,8 +115,7 @@ class ClusterConsentStore:
             return roster_check.with_roster(consent, b"") if has_roster else consent
         if (secret := self._read_secret(identity.secret_name)) is None:
             return consent
-        text = base64.b64decode(secret.get("data", {}).get(ROSTER_FILE, ""))
-        return roster_check.with_roster(consent, text)
+        return roster_check.with_roster(consent, _decode(secret, ROSTER_FILE))
 
     def add_identity(self, spec: ConsentSpec) -> ConsentSpec:
         """`spec` with the identity from `fedtrain site join`, unless it names another."""
@@ -78,15 +124,16 @@ class ClusterConsentStore:
         identity = PartyIdentity(secret_name=IDENTITY_SECRET)
         return spec.replace(give=spec.give.replace(identity=identity))
 
-    def check_roster(self, spec: ConsentSpec) -> None:
+    def check_roster(self, spec: ConsentSpec) -> ConsentSpec:
         """Raise UsageError if `spec` would start pods at an invited site that has not accepted
         their roster. The agent cannot hold them back, because it may not read the Secret."""
         wanted, identity = spec.allow and spec.allow.roster, spec.give.identity
         if wanted and identity and identity.secret_name == IDENTITY_SECRET:
             secret = self._read_secret(IDENTITY_SECRET)
-            text = base64.b64decode((secret or {}).get("data", {}).get(ROSTER_FILE, ""))
+            text = _decode(secret or {}, ROSTER_FILE)
             if secret is not None and roster_terms.read_fingerprint(text) != wanted:
-                raise UsageError(f"accept the roster first; {roster_check.NOT_ACCEPTED[1]}")
+                raise UsageError(f"accept the roster first; {blockers.ROSTER_NOT_ACCEPTED.remedy}")
+        return spec
 
     def _read_secret(self, name: str) -> Document | None:
         """A Secret, which is empty if it is missing, or None if the owner may not read it."""
@@ -110,6 +157,16 @@ class ClusterConsentStore:
                 f"the answer is saved, but the allowlist is not updated ({error}); {remedy}"
             ) from error
 
+    def update(self, name: str, change: Callable[[Consent], ConsentSpec | None]) -> None:
+        """Calls `change` again if somebody else has changed the consent in between."""
+        for tries_left in reversed(range(_TRIES)):
+            try:
+                return super().update(name, change)
+            except ApiError as error:
+                if error.status != HTTPStatus.CONFLICT or not tries_left:
+                    raise
+        return None
+
     def _replace_spec(self, spec: Document, *, is_refusal: bool) -> None:
         """The agent counts every task in the status, so a conflict alone voids no answer."""
         document = self._document
@@ -126,6 +183,15 @@ class ClusterConsentStore:
                 document = latest
             else:
                 return
+
+
+def _name_secret(consent: Consent) -> str:
+    identity = consent.spec.give.identity
+    return IDENTITY_SECRET if identity is None else identity.secret_name
+
+
+def _decode(secret: Document, file: str) -> bytes:
+    return base64.b64decode(secret.get("data", {}).get(file, ""))
 
 
 def _select_terms(document: Document, *, is_refusal: bool) -> list[object]:

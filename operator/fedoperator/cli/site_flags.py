@@ -1,0 +1,70 @@
+"""Finds the site that a command's options select. It imports the owner's code only when needed."""
+
+import argparse
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from fedoperator.common.errors import UsageError
+from fedoperator.owner.folder_kinds import is_agent_folder, is_copy
+
+if TYPE_CHECKING:
+    from fedoperator.owner.site import Site, Snapshot
+
+_CONSENT_NAME = re.compile(r"[a-z]([-a-z0-9]*[a-z0-9])?\.[a-z]([-a-z0-9]*[a-z0-9])?")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add NAME and --out."""
+    parser.add_argument(
+        "name",
+        metavar="NAME",
+        help="training name on the cluster, or the --out directory of a local run; at a site, "
+        "TRAINING.PARTICIPANT or the agent's directory",
+    )
+    parser.add_argument(
+        "--out",
+        metavar="DIR",
+        type=Path,
+        help="agent directory in which to look for TRAINING or TRAINING.PARTICIPANT",
+    )
+
+
+def open_site(options: argparse.Namespace) -> "Site":
+    """The site in the directory --out if there is one, otherwise that on the cluster."""
+    if options.out is not None:
+        from fedoperator.owner.folder_site import FolderSite
+
+        return FolderSite(options.out)
+    from fedoperator.client.kube import KubeClient
+    from fedoperator.owner.cluster_site import ClusterSite
+
+    remedy = "set KUBECONFIG, or pass the agent's directory as --out"
+    server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)
+    return ClusterSite(server)
+
+
+def open_for_answer(options: argparse.Namespace) -> "Site":
+    """As `open_site`, but refuses a copy of a site's records."""
+    if options.out is not None and is_copy(options.out):
+        raise UsageError(
+            f"--out {options.out} is only a copy, so your answer would not reach the site; "
+            "pass the site's namespace as -n, or start `fedtrain site run` in that directory"
+        )
+    return open_site(options)
+
+
+def resolve(options: argparse.Namespace) -> "Snapshot | None":
+    """The consents that NAME and --out select, or None if NAME is a coordinator's training."""
+    if options.out is not None:
+        if not is_agent_folder(options.out):
+            remedy = "for a local run, pass its directory as NAME"
+            raise UsageError(f"--out {options.out} is not the directory of an agent; {remedy}")
+    elif is_agent_folder(Path(options.name)):
+        from fedoperator.owner.folder_site import FolderSite
+
+        return FolderSite(Path(options.name)).take_snapshot()
+    elif not _CONSENT_NAME.fullmatch(options.name) or os.path.lexists(options.name):
+        return None
+    return open_site(options).take_snapshot(options.name)

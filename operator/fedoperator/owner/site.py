@@ -1,0 +1,89 @@
+"""A site as its owner reaches it: through the agent's folder, or through a namespace."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.records.consent.coverage import Consent
+
+KEY_FILE = "key"
+"""The name of the secret key in an identity's folder or Secret."""
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """Some of a site's consents as they were read, and why those in `errors` are invalid."""
+
+    site: "Site"
+    consents: list[Consent]
+    errors: dict[str, str]
+
+
+class Site(ABC):
+    """What the commands and the web page do with a site. Every method may raise UsageError.
+
+    Attributes:
+        name: What a request calls the site.
+        flags: The options that select it in a command.
+        folder: The agent's folder, unless the site is on a cluster.
+    """
+
+    name: str
+    flags: str
+    folder: RunDir | None = None
+
+    @property
+    def on_cluster(self) -> bool:
+        return self.folder is None
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the agent is known not to run."""
+        return self.folder is not None and not self.folder.is_locked
+
+    @abstractmethod
+    def read(self, name: str) -> Consent:
+        """Read a consent, which must exist and be valid."""
+
+    @abstractmethod
+    def read_all(self) -> list[Consent]:
+        """All valid consents."""
+
+    @abstractmethod
+    def take_snapshot(self, wanted: str | None = None) -> Snapshot:
+        """All consents with what their tasks are doing, or those of the `wanted` name."""
+
+    @abstractmethod
+    def save(self, name: str, spec: ConsentSpec) -> None:
+        """Replace the spec of the consent that was last read."""
+
+    @abstractmethod
+    def read_identity(self, consent: Consent) -> tuple[bytes, bytes]:
+        """The site's secret key, and the roster that it has accepted or nothing."""
+
+    @abstractmethod
+    def store_roster(self, consent: Consent, text: str) -> None:
+        """Put a roster beside the site's secret key."""
+
+    @abstractmethod
+    def change_ledger(self, name: str, *words: str) -> None:
+        """Run `fedtrain privacy WORDS` where the ledger `name` is."""
+
+    def add_identity(self, spec: ConsentSpec) -> ConsentSpec:
+        """`spec` with the site's identity, if a consent has to name that."""
+        return spec
+
+    def add_roster(self, consent: Consent, spec: ConsentSpec) -> Consent:
+        """The consent with the facts from the site's roster, if the agent cannot record them."""
+        return consent
+
+    def check_roster(self, spec: ConsentSpec) -> ConsentSpec:
+        """`spec` as it may be saved, given the roster that the site has accepted."""
+        return spec
+
+    def update(self, name: str, change: Callable[[Consent], ConsentSpec | None]) -> None:
+        """Save what `change` makes of the latest consent, unless that is None."""
+        if (spec := change(self.read(name))) is not None:
+            self.save(name, spec)
