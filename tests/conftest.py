@@ -10,7 +10,9 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
+import uuid
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -58,6 +60,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if count := config.getoption("--slowest-files"):
         config.pluginmanager.register(order.SlowestFiles(count))
     undo_ignored_signals()
+    home = tempfile.TemporaryDirectory(prefix="fedtrain-home-")  # for fixtures of a whole module
+    config.add_cleanup(home.cleanup)
+    os.environ["FEDTRAIN_HOME"] = home.name
     if config.getoption("--fork") and pathlib.Path("/proc/self").exists():
         config.pluginmanager.import_plugin("tests.support.forking.plugin")
 
@@ -245,3 +250,12 @@ def forkrun(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., 
     yield lambda processes, *words: [*python, str(processes), *map(str, words)]
     server.kill()
     server.wait()
+
+
+@pytest.fixture(autouse=True)
+def account_home() -> Iterator[pathlib.Path]:
+    """Each test is another account, so that its agents know nothing of the folders of others."""
+    home = pathlib.Path(os.environ["FEDTRAIN_HOME"], uuid.uuid4().hex)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("FEDTRAIN_HOME", str(home))
+        yield home

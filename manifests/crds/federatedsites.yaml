@@ -195,6 +195,12 @@ spec:
                         - Refused
                         - Withdrawn
                         type: string
+                    ready:
+                      type: object
+                      description: Whether each participant could start its first task. A site says
+                        so only after consent.
+                      additionalProperties:
+                        type: boolean
                     check:
                       enum:
                       - Passed
@@ -218,6 +224,17 @@ spec:
                 maxItems: 20
                 type: array
                 x-kubernetes-list-type: atomic
+              reportsReadiness:
+                type: boolean
+                description: Whether the site's agent says when it is ready, which agents before 0.5.0
+                  do not.
+              token:
+                maxLength: 253
+                title: text
+                type: string
+                description: A random value that came with the site's last result, refusal or withdrawal.
+                  The gateway returns it, so that the site notices if it was restored from an older
+                  backup.
               proposal:
                 description: The keys with which a site has answered its invitation. They give no
                   access until they are in the spec.

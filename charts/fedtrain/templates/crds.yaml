@@ -823,6 +823,78 @@ spec:
                   loss still stays at the site with a privacy budget, with sealed updates, and if
                   `leaves` does not list `loss`. By default, the coordinator sees only steps, speed,
                   GPU memory and times.
+              shown:
+                description: What the request said besides its terms when the owner answered, which
+                  `fedtrain consent` and the web page copy from status.context for the audit log.
+                properties:
+                  training:
+                    description: UID of the training.
+                    example: 1a2b3c4d-0000-4000-8000-000000000000
+                    maxLength: 64
+                    pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
+                    title: uid of a training
+                    type: string
+                  coordinator:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: Address of the coordinator's gateway.
+                  purpose:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: The stated purpose. If the coordinator states another one, the site
+                      asks again.
+                  contact:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: The stated contact. If the coordinator states another one, the site
+                      asks again.
+                  members:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    description: All participants of the training.
+                    x-kubernetes-list-type: atomic
+                  keyHolders:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 3
+                    type: array
+                    description: Its key holders.
+                    x-kubernetes-list-type: atomic
+                  rounds:
+                    maximum: 9007199254740992
+                    minimum: 0
+                    type: integer
+                    description: Number of rounds that the coordinator planned.
+                  sharesResult:
+                    type: boolean
+                    description: Whether the coordinator said that it would offer the final model.
+                  restore:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Confirms the consent after the restore that status.context.restore
+                      names.
+                required:
+                - training
+                type: object
+              acceptedRoster:
+                example: 9f2c71d044abe1807b35c6aa10e2d94f
+                maxLength: 64
+                pattern: ^[0-9a-f]{32}$
+                title: fingerprint of a roster
+                type: string
+                description: 'On a cluster: fingerprint of the roster that the site has accepted,
+                  which `fedtrain site roster` and `fedtrain consent` write. An invited site starts
+                  no task of another roster.'
               check:
                 description: The owner's request to try a training once, which `fedtrain site check`
                   writes and removes. It allows no task of the training, and nothing that the trial
@@ -1847,8 +1919,7 @@ spec:
                 - roles
                 type: object
               context:
-                description: Facts that help the owner judge the latest request. The consent does
-                  not depend on them.
+                description: Facts that help the owner judge the latest request.
                 properties:
                   coordinator:
                     maxLength: 2048
@@ -1911,8 +1982,8 @@ spec:
                     maxLength: 253
                     title: text
                     type: string
-                    description: 'Without Kubernetes: fingerprint of the roster that the site has
-                      accepted, or `none`.'
+                    description: Fingerprint of the roster that the site has accepted, or `none`,
+                      if the agent knows it.
                   minimum:
                     type: integer
                     description: 'With `colluders`: the fewest updates in a sum that the key holders
@@ -1973,6 +2044,20 @@ spec:
                     type: boolean
                     description: Whether the agent follows spec.give.encoding, which agents before
                       0.4.0 reject.
+                  canKeepRequest:
+                    type: boolean
+                    description: Whether the agent follows spec.shown and spec.acceptedRoster, which
+                      agents before 0.5.0 reject.
+                  restore:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: Identifies the last restore from a backup that the agent has noticed.
+                      A consent then covers nothing unless it has the same value in spec.shown.restore.
+                  exceedsLimit:
+                    type: boolean
+                    description: Whether the site's privacy limit leaves too little room for the training's
+                      budget.
                   network:
                     description: 'On a cluster: whether the NetworkPolicy that keeps a script from
                       sending data out is enforced. The agent measures that with a test pod, and does
@@ -10508,6 +10593,12 @@ spec:
                         - Refused
                         - Withdrawn
                         type: string
+                    ready:
+                      type: object
+                      description: Whether each participant could start its first task. A site says
+                        so only after consent.
+                      additionalProperties:
+                        type: boolean
                     check:
                       enum:
                       - Passed
@@ -10531,6 +10622,17 @@ spec:
                 maxItems: 20
                 type: array
                 x-kubernetes-list-type: atomic
+              reportsReadiness:
+                type: boolean
+                description: Whether the site's agent says when it is ready, which agents before 0.5.0
+                  do not.
+              token:
+                maxLength: 253
+                title: text
+                type: string
+                description: A random value that came with the site's last result, refusal or withdrawal.
+                  The gateway returns it, so that the site notices if it was restored from an older
+                  backup.
               proposal:
                 description: The keys with which a site has answered its invitation. They give no
                   access until they are in the spec.

@@ -356,6 +356,38 @@ class CheckRequest(Model):
     """Whether to tell the coordinator that the check has passed or failed."""
 
 
+class ShownRequest(Model):
+    """What the request said besides its terms when the owner answered, which `fedtrain consent` and
+    the web page copy from status.context for the audit log."""
+
+    training: Uid
+    """UID of the training."""
+
+    coordinator: MessageText | None = None
+    """Address of the coordinator's gateway."""
+
+    purpose: MessageText | None = None
+    """The stated purpose. If the coordinator states another one, the site asks again."""
+
+    contact: MessageText | None = None
+    """The stated contact. If the coordinator states another one, the site asks again."""
+
+    members: Annotated[list[ShortText], Field(max_length=MEMBERS_LIMIT)] | None = None
+    """All participants of the training."""
+
+    key_holders: Annotated[list[ShortText], Field(max_length=3)] | None = None
+    """Its key holders."""
+
+    rounds: Annotated[int, Field(ge=0, le=2**53)] | None = None
+    """Number of rounds that the coordinator planned."""
+
+    shares_result: bool | None = None
+    """Whether the coordinator said that it would offer the final model."""
+
+    restore: ShortText | None = None
+    """Confirms the consent after the restore that status.context.restore names."""
+
+
 class ConsentSpec(Model):
     """An owner's decision about a training that asks to work with the owner's data."""
 
@@ -381,6 +413,12 @@ class ConsentSpec(Model):
     """Whether the coordinator may watch the training loss during a round. The loss still stays at
     the site with a privacy budget, with sealed updates, and if `leaves` does not list `loss`. By
     default, the coordinator sees only steps, speed, GPU memory and times."""
+
+    shown: ShownRequest | None = None
+
+    accepted_roster: Fingerprint | None = None
+    """On a cluster: fingerprint of the roster that the site has accepted, which `fedtrain site
+    roster` and `fedtrain consent` write. An invited site starts no task of another roster."""
 
     check: CheckRequest | None = None
 
@@ -438,7 +476,7 @@ class NetworkReport(StatusModel):
 
 
 class RequestContext(StatusModel):
-    """Facts that help the owner judge the latest request. The consent does not depend on them."""
+    """Facts that help the owner judge the latest request."""
 
     coordinator: MessageText | None = None
     """Address of the coordinator's gateway."""
@@ -472,7 +510,7 @@ class RequestContext(StatusModel):
     has stated them."""
 
     site_roster: ShortText | None = None
-    """Without Kubernetes: fingerprint of the roster that the site has accepted, or `none`."""
+    """Fingerprint of the roster that the site has accepted, or `none`, if the agent knows it."""
 
     minimum: int | None = None
     """With `colluders`: the fewest updates in a sum that the key holders open."""
@@ -502,6 +540,17 @@ class RequestContext(StatusModel):
 
     can_set_encoding: bool | None = None
     """Whether the agent follows spec.give.encoding, which agents before 0.4.0 reject."""
+
+    can_keep_request: bool | None = None
+    """Whether the agent follows spec.shown and spec.acceptedRoster, which agents before 0.5.0
+    reject."""
+
+    restore: ShortText | None = None
+    """Identifies the last restore from a backup that the agent has noticed. A consent then covers
+    nothing unless it has the same value in spec.shown.restore."""
+
+    exceeds_limit: bool | None = None
+    """Whether the site's privacy limit leaves too little room for the training's budget."""
 
     network: NetworkReport | None = None
 

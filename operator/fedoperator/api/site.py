@@ -153,6 +153,9 @@ class SiteTraining(StatusModel):
     """The data owner's answer for each participant at the site: Pending, Given, Refused or
     Withdrawn."""
 
+    ready: dict[str, bool] | None = None
+    """Whether each participant could start its first task. A site says so only after consent."""
+
     check: CheckState | None = None
     """Whether the latest `fedtrain site check` has Passed or Failed, if the owner shared that."""
 
@@ -195,6 +198,13 @@ class SiteStatus(StatusModel):
 
     trainings: list[SiteTraining] = Field(default_factory=list, max_length=MAX_TRAININGS)
     """What the site has reported about each of its latest trainings."""
+
+    reports_readiness: bool | None = None
+    """Whether the site's agent says when it is ready, which agents before 0.5.0 do not."""
+
+    token: ShortText | None = None
+    """A random value that came with the site's last result, refusal or withdrawal. The gateway
+    returns it, so that the site notices if it was restored from an older backup."""
 
     proposal: KeyProposal | None = None
 

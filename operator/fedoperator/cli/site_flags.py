@@ -3,11 +3,13 @@
 import argparse
 import os
 import re
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.folder_kinds import is_agent_folder, is_copy
+from fedoperator.sites.records import account
 
 if TYPE_CHECKING:
     from fedoperator.owner.site import Site, Snapshot
@@ -31,8 +33,43 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def default_to_account(
+    options: argparse.Namespace,
+    consent: str | None = None,
+    *,
+    uid: str | None = None,
+    takes_any: bool = False,
+) -> None:
+    """Set --out to the account's site, if it has one and no option selects another or a cluster.
+
+    Of several memberships, this takes the one that has the request named `consent`, or a request of
+    the training `uid`. Raises UsageError if several remain, unless the command `takes_any`.
+    """
+    if any(vars(options).get(name) for name in ("out", "namespace", "context", "kubeconfig")):
+        return
+    roots = [
+        root for root in account.list_memberships(account.find_home()) if is_agent_folder(root)
+    ]
+    if len(roots) > 1 and (consent or uid):
+        roots = [root for root in roots if _has_request(root, consent, uid)] or roots
+    if len(roots) > 1 and not takes_any:
+        choices = "".join(f"\n  --out {shlex.quote(str(root))}" for root in roots)
+        raise UsageError(f"this account has joined several coordinators; add one of:{choices}")
+    options.out = roots[0] if roots else None
+
+
+def _has_request(root: Path, name: str | None, uid: str | None) -> bool:
+    from fedoperator.owner.folder_site import FolderSite
+
+    return any(
+        one.name == name or (one.status.asked is not None and one.status.asked.training == uid)
+        for one in FolderSite(root).read_all()
+    )
+
+
 def open_site(options: argparse.Namespace) -> "Site":
-    """The site in the directory --out if there is one, otherwise that on the cluster."""
+    """The site of the request NAME: in --out, in the account's folder, or on the cluster."""
+    default_to_account(options, options.name)
     if options.out is not None:
         from fedoperator.owner.folder_site import FolderSite
 

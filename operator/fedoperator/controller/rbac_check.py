@@ -34,6 +34,9 @@ GANG_PERMISSIONS: Sequence[Permission] = (("scheduling.k8s.io", "podgroups", "ge
 QUEUE_PERMISSIONS: Sequence[Permission] = (("kueue.x-k8s.io", "workloads", "list"),)
 """Needed only to quote Kueue; without them, a status cannot say why a Job waits in its queue."""
 
+SITE_PERMISSIONS: Sequence[Permission] = (("fedtrain.dev", "federatedsites", "list"),)
+"""Needed only to hold back a private training until a quorum of its sites is ready."""
+
 LEASE_PERMISSIONS: Sequence[Permission] = (("coordination.k8s.io", "leases", "get create update"),)
 """The operator's permissions in the namespace of its lease."""
 

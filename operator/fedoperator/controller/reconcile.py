@@ -7,13 +7,16 @@ they are current before it creates or deletes anything.
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from fedoperator.api import site as site_api
 from fedoperator.api.base import Condition, truncate_time
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.round import FederatedRound, parse_round_number, round_name
+from fedoperator.api.site import SiteStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import validate
@@ -36,6 +39,7 @@ from fedoperator.rounds import (
     admission,
     continuation,
     events,
+    readiness,
     resident_pods,
     training_status,
 )
@@ -57,6 +61,8 @@ _REAPPLY = "To change spec.model, delete this training and apply it again"
 METRICS_RETENTION = timedelta(hours=1)
 """How long a finished training keeps its round and participant metrics. The rounds of 1,000
 participants take 6 MB of memory, and finished trainings may stay in the cluster for years."""
+
+log = logging.getLogger(__name__)
 
 
 class Reconciler:
@@ -280,8 +286,22 @@ class Reconciler:
             reports=reports,
             reports_since=since,
             watching_since=cache.watching_since,
+            sites=await self._read_sites(training) if readiness.needs_sites(training) else None,
         )
         return seen, lost_at
+
+    async def _read_sites(self, training: Training) -> dict[str, SiteStatus] | None:
+        """The status of the namespace's sites, or None with a Role from before 0.5.0."""
+        try:
+            sites = await self._cluster.list_objects(site_api.KIND, training.namespace)
+        except errors.RequestRejected as error:
+            about = {"training": training.name, "error": str(error)}
+            log.warning("cannot wait until a quorum of sites is ready", extra=about)
+            return None
+        return {
+            one["metadata"]["name"]: SiteStatus.model_validate(one.get("status") or {})
+            for one in sites
+        }
 
     async def _decide(
         self,

@@ -38,13 +38,13 @@ from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import activity, resident_pods, training_status
+from fedoperator.rounds import activity, readiness, resident_pods, training_status
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.plan import Plan
 from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
 from fedoperator.runtime.executor import Executor
-from fedoperator.runtime.gateway import notice_files, site_offers
+from fedoperator.runtime.gateway import notice_files, site_offers, site_status_file
 from fedoperator.runtime.gateway.gateway_process import GatewayAddress, GatewayProcess
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
@@ -350,6 +350,8 @@ class Runner:
             self._watching_since = now
         self._decided_at = now
         observed = replace(self._executor.observe(), watching_since=self._watching_since)
+        if readiness.needs_sites(training):
+            observed = replace(observed, sites=site_status_file.read(self._run_dir))
         plan = decide(training, known, observed, now)
         latest = activity.list_latest(known, plan.rounds)
         workloads = resident_pods.merge_reports(observed)

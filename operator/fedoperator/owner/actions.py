@@ -77,7 +77,7 @@ class Actions:
         except UsageError as error:
             raise UsageError(f"Allow until: {error}; choose a day in the future") from error
         spec = self._read_form(consent, typed, until)
-        request_form.check_person(consent, spec)
+        self._check_answer(consent, spec, typed)
         # The limit comes first, so that no task starts without it.
         limit = self._set_asked_limit(spec, typed)
         return "\n".join(filter(None, [self._save_consent(consent, spec), limit]))
@@ -88,8 +88,9 @@ class Actions:
         allow = consent.spec.allow
         if allow is None or allow.training != typed.get("training"):
             raise request_form.ChangedRequestError(consent.name)
-        spec = self._read_form(consent, typed, datetime.now(UTC)).replace(allow=allow)
-        request_form.check_person(consent, spec)
+        spec = self._read_form(consent, typed, datetime.now(UTC))
+        spec = spec.replace(allow=allow, shown=consent.spec.shown)
+        self._check_answer(consent, spec, typed)
         if spec != consent.spec:
             answer.save(self.site, consent, spec, is_refusal=False)
         return f"the next tasks of {consent.name} use these settings"
@@ -132,6 +133,10 @@ class Actions:
         consent, lost, who = self._read_missing(typed)
         self._change_ledger(consent, "other-people", *who)
         return f"you have declared that {lost.name} was about other people"
+
+    def _check_answer(self, consent: Consent, spec: ConsentSpec, typed: Typed) -> None:
+        request_form.check_person(consent, spec)
+        request_form.check_other_limits(self.site.list_other_limits(consent, spec), typed)
 
     def _read_missing(self, typed: Typed) -> tuple[Consent, MissingTraining, list[str]]:
         """The consent, the training that its ledger lacks, and the arguments that name that."""

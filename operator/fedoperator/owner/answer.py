@@ -23,7 +23,8 @@ def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> 
         if not latest.has_answer_of(asked):
             remedy = "run the command again"
             raise UsageError(f"{asked.name} has a newer answer, so yours is not saved; {remedy}")
-        return spec if spec.allow is None else spec.replace(check=latest.spec.check)
+        merged = spec.replace(accepted_roster=spec.accepted_roster or latest.spec.accepted_roster)
+        return merged if spec.allow is None else merged.replace(check=latest.spec.check)
 
     site.update(asked.name, answer)
     return f"{asked.name} {outcome}"

@@ -95,6 +95,9 @@ class ClusterSite(Site):
     def store_roster(self, consent: Consent, text: str) -> None:
         path = self.server.core_path("secrets", _name_secret(consent))
         self.server.merge_patch(path, {"stringData": {ROSTER_FILE: text}})
+        if consent.status.context is not None and consent.status.context.can_keep_request:
+            accepted = roster_terms.read_fingerprint(text.encode())
+            self.update(consent.name, lambda latest: latest.spec.replace(accepted_roster=accepted))
 
     def change_ledger(self, name: str, *words: str) -> None:
         command = ["python", *build_arguments(_ROOT_IN_POD, name, words)]
@@ -125,14 +128,20 @@ class ClusterSite(Site):
         return spec.replace(give=spec.give.replace(identity=identity))
 
     def check_roster(self, spec: ConsentSpec) -> ConsentSpec:
-        """Raise UsageError if `spec` would start pods at an invited site that has not accepted
-        their roster. The agent cannot hold them back, because it may not read the Secret."""
+        """Tell the agent, which may not read the Secret, that the roster is accepted. Raises
+        UsageError if an invited site has not accepted it."""
         wanted, identity = spec.allow and spec.allow.roster, spec.give.identity
-        if wanted and identity and identity.secret_name == IDENTITY_SECRET:
-            secret = self._read_secret(IDENTITY_SECRET)
-            text = _decode(secret or {}, ROSTER_FILE)
-            if secret is not None and roster_terms.read_fingerprint(text) != wanted:
-                raise UsageError(f"accept the roster first; {blockers.ROSTER_NOT_ACCEPTED.remedy}")
+        if (
+            not wanted
+            or not identity
+            or (secret := self._read_secret(identity.secret_name)) is None
+        ):
+            return spec
+        if roster_terms.read_fingerprint(_decode(secret, ROSTER_FILE)) == wanted:
+            # Only an agent that follows `shown` knows the field.
+            return spec if spec.shown is None else spec.replace(accepted_roster=wanted)
+        if identity.secret_name == IDENTITY_SECRET:
+            raise UsageError(f"accept the roster first; {blockers.ROSTER_NOT_ACCEPTED.remedy}")
         return spec
 
     def _read_secret(self, name: str) -> Document | None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.records import other_limits
 from fedoperator.sites.records.consent.coverage import Consent
 
 KEY_FILE = "key"
@@ -82,6 +83,10 @@ class Site(ABC):
     def check_roster(self, spec: ConsentSpec) -> ConsentSpec:
         """`spec` as it may be saved, given the roster that the site has accepted."""
         return spec
+
+    def list_other_limits(self, consent: Consent, spec: ConsentSpec) -> list[str]:
+        """Describe the limits of the account's other folders that an answer would escape."""
+        return [] if self.folder is None else other_limits.describe(self.folder.root, consent, spec)
 
     def update(self, name: str, change: Callable[[Consent], ConsentSpec | None]) -> None:
         """Save what `change` makes of the latest consent, unless that is None."""

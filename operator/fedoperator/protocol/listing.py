@@ -1,5 +1,6 @@
 """The response to `GET /v1/offers`. An invalid task or notice does not affect the others."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import field
 from typing import Annotated, Any, Self
@@ -19,8 +20,16 @@ from fedoperator.protocol.notices import MAX_FILES, TrainingNotice, parse_notice
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.rounds.observed import Problem
 
+TOKENS_HEADER = "Fedtrain-Tokens"
+"""Header with a site's latest tokens, oldest first, by which it notices that it was restored."""
+
+_HEX_128 = "[0-9a-f]{32}"
 _Sizes = Mapping[str, Annotated[StrictInt, Field(ge=0)]]
 _UNCHECKED = GetPydanticSchema(lambda _, build: build(Any))  # `_read_task` checks the offer
+
+
+def is_token(text: str) -> bool:
+    return re.fullmatch(_HEX_128, text) is not None
 
 
 class OfferedTask(Message):
@@ -63,6 +72,7 @@ class Listing(Message):
         resident: The uids of the trainings whose scripts may stay running between tasks.
         second_agent: When the gateway refused a second agent with this site's key, if it did.
         takes_progress: Whether the gateway takes records of progress, which older ones do not.
+        token: The last one that the gateway has taken from `TOKENS_HEADER`.
         rejected: What is wrong with the notices that the agent has dropped.
     """
 
@@ -73,6 +83,7 @@ class Listing(Message):
     resident: Annotated[frozenset[str], PlainSerializer(sorted)] = frozenset()
     second_agent: Annotated[str, AfterValidator(lambda text: text[:40])] = ""
     takes_progress: Annotated[StrictBool, LENIENT] = False
+    token: Annotated[Annotated[str, Field(pattern=f"^{_HEX_128}$")] | None, LENIENT] = None
     rejected: Annotated[tuple[str, ...], Field(exclude=True)] = ()
 
     def is_omitted(self, key: str, value: object) -> bool:

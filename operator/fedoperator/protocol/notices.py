@@ -21,6 +21,9 @@ FEATURES_HEADER = "Fedtrain-Features"
 RESULTS_FEATURE = "results"
 """The feature of an agent that fetches final models, so that `fedtrain run` waits for it."""
 
+READINESS_FEATURE = "readiness"
+"""The feature of an agent whose answer to a request says whether its first task could start."""
+
 IDLE_PHASES = ("Suspended", "Succeeded", "Failed")
 """The phases in which nothing of a training may run at a site."""
 
@@ -91,7 +94,7 @@ class TrainingResult(Message):
 
 
 class Introduction(Message):
-    """What the coordinator tells the data owners about a training. No consent depends on it.
+    """What the coordinator tells the data owners about a training.
 
     Args:
         purpose, contact: As in its spec. They are free text, so escape them.

@@ -7,6 +7,7 @@ from typing import Any, Self
 
 from fedoperator.api.base import truncate_time
 from fedoperator.api.round import TaskStatus
+from fedoperator.api.site import SiteStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import resident_pods, retry
 from fedoperator.rounds.observed import AttemptKey, Observed, Problem, WorkloadState, WorkloadStatus
@@ -22,7 +23,7 @@ class Context:
         workloads: the status of each attempt that has a Job or a hub report.
         resident_jobs: the Jobs of resident pods and of the hub, by `AttemptKey.resident`.
         prepared: whether the folders, the base model and any hub are ready for participants.
-        watching_since: as in `Observed`.
+        watching_since, sites: as in `Observed`.
         has_queue: whether Kueue manages any Job in this cluster.
         last_freed_at: when a participant's Job in this cluster last ended, which freed its
             resources, or `now` while one is running.
@@ -35,6 +36,7 @@ class Context:
     resident_jobs: Mapping[str, ResidentJob] = field(default_factory=dict)
     prepared: bool = False
     watching_since: datetime | None = None
+    sites: Mapping[str, SiteStatus] | None = None
     has_queue: bool = False
     last_freed_at: datetime | None = None
 
@@ -51,6 +53,7 @@ class Context:
             now=now,
             resident_jobs=residents,
             watching_since=since,
+            sites=observed.sites,
             has_queue=any(job.queue for job in observed.workloads),
             last_freed_at=_find_last_freed_at(observed.workloads, now),
         )

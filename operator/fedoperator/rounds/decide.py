@@ -26,6 +26,7 @@ from fedoperator.rounds import (
     personalization,
     phases,
     privacy_budget,
+    readiness,
     resident_pods,
     secagg_quorum,
     size_limit,
@@ -314,6 +315,8 @@ def _next_wake_up(
     """When the next deadline or back-off ends, so that `decide` must run without a watch event."""
     spec, now = context.spec, context.now
     moments = [resident_pods.reconnect_deadline(context.resident_jobs.values(), reports_since)]
+    if not spec.suspend and readiness.find_blocker(context):
+        moments.append(now + readiness.POLL_INTERVAL)
     for number, rnd in rounds.items():
         status = rnd.status
         moments += [] if spec.suspend else [status.not_before]

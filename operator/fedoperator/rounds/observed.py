@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
+from fedoperator.api.site import SiteStatus
 from fedtrain.contract import Role, resident_name
 
 STARTUP_GRACE = timedelta(seconds=30)
@@ -146,6 +147,7 @@ class Observed:
         problems: why the API server rejected a Job, by the workload's name.
         reports_since: since when the hub's reports have been complete, or None if they are not.
         watching_since: when the operator or `fedtrain run` last started to watch the training.
+        sites: their status by name, while `readiness.needs_sites` and if it can be read.
     """
 
     workloads: tuple[WorkloadStatus, ...] = ()
@@ -153,3 +155,4 @@ class Observed:
     reports: tuple[HubReport, ...] = ()
     reports_since: datetime | None = None
     watching_since: datetime | None = None
+    sites: Mapping[str, SiteStatus] | None = None

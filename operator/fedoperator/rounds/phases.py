@@ -32,6 +32,7 @@ from fedoperator.rounds import (
     quarantine,
     quorum,
     quorum_retry,
+    readiness,
     result_parsing,
     retry,
     scoring,
@@ -108,6 +109,8 @@ def can_begin_next(context: Context, rounds: Rounds) -> bool:
     if not current.status.is_over or waits or early_stopping.is_last_round(training, current):
         return False
     if abandonment.find_failure(training, rounds) or abandonment.find_blocker(training, rounds):
+        return False
+    if current.spec.round == 0 and readiness.find_blocker(context):
         return False
     previous = rounds.get(current.spec.round - 1)
     awaited = [previous, current if training.spec.stop is not None else None]

@@ -34,6 +34,7 @@ from fedoperator.rounds import (
     quarantine,
     queueing,
     quorum,
+    readiness,
     scoring,
     secagg,
 )
@@ -293,6 +294,9 @@ def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     problem, blocked = _find_blocker(context, rounds)
     if blocked:
         return "Blocked", problem
+    is_due = current.spec.round == 0 and current.status.is_over and not evaluating
+    if is_due and (unready := readiness.find_blocker(context)):
+        return "Blocked", unready
     if current.status.phase == "Preparing":
         if not problem.reason:
             problem = model_fetch.describe_wait(training, current) or problem

@@ -8,7 +8,11 @@ from fedoperator.controller import rbac_check
 from tests.support.controller.harness import ControllerHarness
 
 NAMESPACED = list(rbac_check.REQUIRED)
-OPTIONAL = [*rbac_check.GANG_PERMISSIONS, *rbac_check.QUEUE_PERMISSIONS]
+OPTIONAL = [
+    *rbac_check.GANG_PERMISSIONS,
+    *rbac_check.QUEUE_PERMISSIONS,
+    *rbac_check.SITE_PERMISSIONS,
+]
 LEASES = list(rbac_check.LEASE_PERMISSIONS)
 GATEWAY = [
     ("fedtrain.dev", "federatedsites", "list watch"),

@@ -12,7 +12,8 @@ Each participant has a ledger in a folder, usually its scratch volume:
 
 At a site, these folders are the subfolders of one folder, which `mark_site` marks. A training's
 budget counts for each participant, but a limit counts for the site: all ledgers add up, and every
-limit in any of them applies. So the name of a participant does not decide what is left.
+limit in any of them applies. So the name of a participant does not decide what is left. The
+sites of one account add up in the same way; see `ledger_members`.
 
 Everything is written before others can see it, so after a crash the ledger may count something that
 nobody saw, but never misses anything. Trainer images of earlier versions may share the folder and
@@ -28,7 +29,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from fedtrain.privacy import ledger_files, ledger_ids, ledger_shared
+from fedtrain.privacy import ledger_files, ledger_ids, ledger_members, ledger_shared
 from fedtrain.privacy.accounting import format_epsilon
 from fedtrain.privacy.ledger_entries import (
     Attempt,
@@ -46,12 +47,12 @@ from fedtrain.privacy.ledger_files import (
     IDS_FILE,
     LEDGER_FILE,
     LIMIT_FILE,
+    MEMBER_SUFFIX,
     NOISE_FILE,
     SHARED_FILE,
     SIZE_LIMIT,
     UNBOUNDED_FILE,
     LedgerError,
-    copy_site,
     find_site,
     list_site,
     mark_site,
@@ -66,6 +67,7 @@ __all__ = [
     "IDS_FILE",
     "LEDGER_FILE",
     "LIMIT_FILE",
+    "MEMBER_SUFFIX",
     "SHARED_FILE",
     "SIZE_LIMIT",
     "UNBOUNDED_FILE",
@@ -170,6 +172,18 @@ def import_entries(source: Path, folder: Path) -> None:
     update(folder, add_entries)
 
 
+def copy_site(source: Path, target: Path, own: str = "") -> None:
+    """Copy all that counts towards a site's limit to a new folder, in which every version finds it.
+    The subfolder `own` is created even if it has no ledger. Raises LedgerError and OSError."""
+    ledger_files.copy_site(source, target, own)
+    for number, part in enumerate(_read_account(source)):
+        _write_new(target / f"other.{number}", ledger_members.conceal(part))
+
+
+def _write_new(folder: Path, entries: Ledger) -> None:
+    update(folder, lambda _: entries)
+
+
 def parse(folder: Path, files: Mapping[str, bytes]) -> Ledger:
     """The ledger whose `files`, by name, were read in `folder`. Raises LedgerError."""
     return _interpret(_parse_stored(folder, files), files)
@@ -199,9 +213,37 @@ def _add_others(own: Ledger) -> Ledger:
     site = find_site(own.folder)
     if site is None:
         return own
-    folders = {site, *(path.resolve() for path in site.iterdir() if path.is_dir())}
+    folders = {site, *(path.resolve() for path in site.glob("*") if path.is_dir())}
     others = sorted(folders - {own.folder.resolve()})
-    return replace(own, others=tuple(_read_folder(other) for other in others))
+    return replace(own, others=(*map(_read_folder, others), *_read_account(site)))
+
+
+def _read_account(site: Path) -> list[Ledger]:
+    """The limit that a site shares with others, and the parts of those sites."""
+    if (account := ledger_files.find_account(site)) is None:
+        return []
+    found = [_read_folder(account)]
+    for other in sorted(account.glob(f"*{MEMBER_SUFFIX}")):
+        if other.name == site.name:
+            continue
+        member = other.name.removesuffix(MEMBER_SUFFIX)
+        for folder in list_site(other):
+            name = member if folder == other else f"{member}:{folder.name}"
+            found.append(_rename(_read_folder(folder), member, account / name))
+    return found
+
+
+def _rename(part: Ledger, member: str, folder: Path) -> Ledger:
+    """`ledger_members.rename`, which is repeated only if the part has been parsed again."""
+    cell = _find_last_renamed(part.folder)
+    if (last := cell[0]) is None or last[0] is not part:
+        cell[0] = last = part, ledger_members.rename(part, member, folder)
+    return last[1]
+
+
+@functools.lru_cache(maxsize=64)
+def _find_last_renamed(_folder: Path) -> list[tuple[Ledger, Ledger] | None]:
+    return [None]
 
 
 def _parse_stored(folder: Path, files: Mapping[str, bytes]) -> Ledger:
@@ -229,7 +271,7 @@ def _read_folder(folder: Path) -> Ledger:
     return last[1]
 
 
-@functools.lru_cache(maxsize=16)
+@functools.lru_cache(maxsize=64)
 def _find_last_parsed(_folder: Path) -> list[tuple[Mapping[str, bytes], Ledger] | None]:
     """A cell for a folder's files and their ledger, so that only the latest version is kept."""
     return [None]

@@ -36,6 +36,8 @@ FILES = (
 )
 """In the order for reading without the lock: an id precedes its update, and that its line."""
 SITE_FILE = "site"
+MEMBER_SUFFIX = ".member"
+"""Ends the name of a site's folder that shares its limit with those beside it."""
 CHARGES_FIRST_FILE = "charges-first"
 """Beside a task's copy of a ledger, if its library charges each step before it runs."""
 VERSION = 1
@@ -53,13 +55,21 @@ def find_site(folder: Path) -> Path | None:
     """The site's folder that is or contains `folder`, or None if its ledger stands alone. A link
     belongs to a site both if it is inside one and if it points into one."""
     around = (folder, Path(os.path.abspath(folder)).parent, folder.resolve().parent)
-    return next((one.resolve() for one in around if (one / FOLDER / SITE_FILE).exists()), None)
+    for one in around:
+        if one.name.endswith(MEMBER_SUFFIX) or (one / FOLDER / SITE_FILE).exists():
+            return one.resolve()
+    return None
+
+
+def find_account(site: Path) -> Path | None:
+    """The folder with the limit that a site shares with others, if it does."""
+    return site.parent if site.name.endswith(MEMBER_SUFFIX) else None
 
 
 def list_site(site: Path) -> list[Path]:
     """The site's folder, and those of its subfolders that have a ledger, each under one name."""
     found = {site.resolve(): site}
-    for path in sorted(site.iterdir(), key=lambda path: (path.is_symlink(), path)):
+    for path in sorted(site.glob("*"), key=lambda path: (path.is_symlink(), path)):
         if (path / FOLDER).is_dir():
             found.setdefault(path.resolve(), path)
     return list(found.values())
@@ -138,10 +148,11 @@ def parse_errors(folder: Path, name: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Lock the site, then the folder, which is the only lock that version 0.1.0 takes. The kernel
-    unlocks both if this process dies."""
+    """Lock the account, the site, and then the folder, which is the only lock that version 0.1.0
+    takes. The kernel unlocks them if this process dies."""
+    site = find_site(folder) or folder.resolve()
     with contextlib.ExitStack() as stack:
-        for one in dict.fromkeys((find_site(folder) or folder.resolve(), folder.resolve())):
+        for one in dict.fromkeys((find_account(site) or site, site, folder.resolve())):
             with _open_folder(one) as place, _refuse_link(one / FOLDER / "lock"):
                 flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
                 lock = os.open("lock", flags, 0o660, dir_fd=place)

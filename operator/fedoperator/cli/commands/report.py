@@ -5,7 +5,7 @@ import contextlib
 import sys
 from pathlib import Path
 
-from fedoperator.cli import parsing
+from fedoperator.cli import parsing, site_flags
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -36,6 +36,10 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    if options.name is None:  # here, --out is the file to write
+        selected = argparse.Namespace(**vars(options) | {"out": None})
+        site_flags.default_to_account(selected)
+        options.name = selected.out and str(selected.out)
     is_site = options.name is None or folder_kinds.is_agent_folder(Path(options.name))
     name, page = _render_site(options) if is_site else _render_training(options)
     # JSON text can contain lone surrogates, which UTF-8 cannot encode.

@@ -42,6 +42,7 @@ _ROSTER_FACTS = (
     "minimum",
     "colluders",
 )
+_NOT_SHOWN = {"check", "shown", "accepted_roster"}
 _RESOURCES = ("data", "base", "scratch", "identity", "ledger")
 
 
@@ -165,6 +166,23 @@ def check_person(consent: Consent, spec: ConsentSpec) -> None:
         )
 
 
+def list_limit_fields(other_limits: Iterable[str]) -> list[Field]:
+    """A checkbox for each limit that the training would escape. Its name binds it to that limit."""
+    fields = []
+    for text in other_limits:
+        name = f"separate-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
+        label = "Allow it outside of my other privacy limit"
+        fields.append(Field(name=name, label=label, hint=text, kind="checkbox"))
+    return fields
+
+
+def check_other_limits(other_limits: Iterable[str], typed: Mapping[str, str]) -> None:
+    """Raise FieldError unless the owner has ticked all of those checkboxes."""
+    for one in list_limit_fields(other_limits):
+        if not typed.get(one.name):
+            raise FieldError("data", f"{one.hint} To go on, tick “{one.label}”")
+
+
 def _propose(
     consent: Consent, others: Iterable[Consent], until: datetime
 ) -> tuple[ConsentSpec, str]:
@@ -172,6 +190,7 @@ def _propose(
     last, status = earlier.find(consent, others), consent.status
     spec = earlier.propose_spec(consent, last, until)
     ignored: dict[str, Any] = {"network": {"time", "message"}}  # each trial repeats that check
+    ignored["exceeds_limit"] = True  # the form itself can raise the limit
     if status.asked is not None and status.asked.roster is not None:
         # Accepting the roster changes these, and the request's fingerprint stands for them.
         ignored |= dict.fromkeys(_ROSTER_FACTS, True)
@@ -179,9 +198,11 @@ def _propose(
     parts = [
         consent.name,
         status.model_dump(mode="json", include={"asked", "context", "resident"}, exclude=volatile),
-        consent.spec.model_dump(mode="json", exclude={"check"}),
-        last and last.spec.model_dump(mode="json", exclude={"check"}),  # what it is compared with
-        spec.model_dump(mode="json", exclude={"check": True, "allow": {"until"}}),
+        consent.spec.model_dump(mode="json", exclude=_NOT_SHOWN),
+        last and last.spec.model_dump(mode="json", exclude=_NOT_SHOWN),  # what it is compared with
+        spec.model_dump(
+            mode="json", exclude={**dict.fromkeys(_NOT_SHOWN, True), "allow": {"until"}}
+        ),
     ]
     return spec, hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()
 

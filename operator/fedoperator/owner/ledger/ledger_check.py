@@ -32,7 +32,7 @@ def describe_loss(given: Path) -> list[str]:
 def resolve_existing(given: Path) -> Path:
     """The ledger's folder. Raises UsageError if it is missing, or only contains ledgers."""
     if (site := find_site_ledger(given)) is not None:
-        is_known = site.name == DEFAULT_LEDGER or site.whole.folder.is_dir()
+        is_known = site.name == DEFAULT_LEDGER or site.shared_folder.is_dir()
         if not is_known or (site.part and not (site.folder.is_dir() or site.old_folder.is_dir())):
             unknown = f"{given} is not a directory, nor one of the site's ledgers"
             raise UsageError("\n".join(describe_loss(given)) or unknown)

@@ -9,6 +9,7 @@ from fedoperator.sites.records.ledger import location, spending
 from fedoperator.sites.records.results.history import History
 from fedtrain.privacy import gaps, ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine, SharedUpdate
+from fedtrain.privacy.ledger_files import find_account
 
 HEADERS = ("training", "uid", "rounds", "attempts", "people", "epsilon", "budget", "delta")
 
@@ -90,6 +91,7 @@ def summarize(known: Ledger) -> Iterator[str]:
     yield known.summary()
     if known.limit is not None and not known.owner_limits:
         yield "The limit is the first training's budget; change it with `fedtrain privacy limit`."
+    shared = find_account(known.folder)  # its limit is the one that the summary has named
     for other in known.others:
-        if other.own_limit is not None:
+        if other.own_limit is not None and other.folder != shared:
             yield f"The limit of {other.own_limit.epsilon:g} in {other.folder} also applies."

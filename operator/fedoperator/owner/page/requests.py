@@ -65,6 +65,7 @@ def _render_request(site: SitePage, request: Request, live: Live | None) -> Raw:
     is_alarming = request.roster is not None and bool(request.roster.refusal)
     steps = [
         None if is_alarming else card,
+        *(widgets.notice(paragraph(widgets.prose(text)), tone="bad") for text in request.warnings),
         _render_missing(request, live),
         _render_blockers(request, live),
         _render_changes(request),

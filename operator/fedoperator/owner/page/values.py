@@ -103,6 +103,7 @@ class Request:
     metrics: Sequence[str] | None = None
     ledger: str = DEFAULT_LEDGER
     blockers: Sequence[str] = ()
+    warnings: Sequence[str] = ()
     comparison: str = ""
     changes: Sequence[Change] = ()
     kept: str = ""

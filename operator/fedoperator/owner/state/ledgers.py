@@ -20,7 +20,7 @@ from fedtrain.privacy.ledger import Ledger as Ledger
 
 def read(root: Path) -> dict[str, Ledger]:
     """The ledgers in an agent's folder, by name. Raises UsageError."""
-    places = [one for one in location.list_ledgers(root) if one.folder.is_dir()]
+    places = [one for one in location.list_ledgers(root) if one.shared_folder.is_dir()]
     try:
         for place in places:
             ledger.mark_site(place.folder)  # otherwise its parts would not add up

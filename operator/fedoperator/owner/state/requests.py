@@ -27,7 +27,14 @@ from fedoperator.report.forms import RequestForm
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.audit import formats
 from fedoperator.sites.records.audit.log import Entry
-from fedoperator.sites.records.consent import blockers, changes, earlier, request_text, roster_check
+from fedoperator.sites.records.consent import (
+    blockers,
+    changes,
+    earlier,
+    request_text,
+    roster_check,
+    shown_request,
+)
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.overview import Overview
@@ -94,6 +101,9 @@ class Describer:
             is_unsaved=give != proposed.give,
             roster=self.review(consent),
             answer="allowed, but held back" if is_allowed else answer,
+            warnings=[shown_request.RESTORE_WARNING]
+            if shown_request.follows_restore(consent)
+            else [],
             is_refused=consent.is_refused,
             has_data=request_text.has_data(shown, spec, on_cluster=self.site.on_cluster),
             allow=spec.allow,
@@ -153,6 +163,8 @@ class Describer:
     def _build_form(self, consent: Consent, spec: ConsentSpec) -> RequestForm:
         others, folder = self.snapshot.consents, self.site.folder
         form = request_form.build(consent, others, on_cluster=self.site.on_cluster, give=spec.give)
+        boxes = request_form.list_limit_fields(self.site.list_other_limits(consent, spec))
+        form = replace(form, fields=[*form.fields, *boxes])
         if not self.is_live or folder is None or not (command := RecipeCommand.parse(spec.allow)):
             return form
         found = data_files.inspect(consent, spec, is_cached=True)

@@ -14,7 +14,14 @@ from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.request_errors import REPORTS, RETRY_DELAY, track_request
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
-from fedoperator.sites.agent.steps import UPLOADED, Action, NextStep, TaskState
+from fedoperator.sites.agent.steps import (
+    CONSENT_REFUSED,
+    CONSENT_WITHDRAWN,
+    UPLOADED,
+    Action,
+    NextStep,
+    TaskState,
+)
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.upload import upload_output
 from fedoperator.sites.records import nofollow, storage
@@ -64,6 +71,9 @@ def _report_progress(agent: Agent, offer_id: str, progress: Progress) -> None:
             record.reported = progress
 
     if agent.requests.can_start(offer_id):
+        ends_consent = progress.reason in (CONSENT_REFUSED, CONSENT_WITHDRAWN)
+        if ends_consent and (problem := agent.renew_token()):  # the report must go out anyway
+            agent.terminal.set_status(REPORTS, problem.message)
         body = json.dumps(progress.to_report()).encode()
         future = agent.client.start_write("offers", offer_id, body=body)
         track_request(agent, offer_id, future, on_stored)
@@ -126,6 +136,7 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
             return
     if problem is None:
         record.unrecorded = agent.recorder.record_upload(offer, consent, output)
+        record.unrecorded = record.unrecorded or agent.renew_token()
     else:
         record.unrecorded = agent.recorder.record_withheld(offer, consent, problem)
     if record.unrecorded is not None:

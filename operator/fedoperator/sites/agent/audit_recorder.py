@@ -47,6 +47,7 @@ class AuditRecorder:
         self._show = show
         self._decisions: dict[str, Entry] | None = None
         self._compared: dict[str, ConsentSpec | None] = {}
+        self._rosters: set[str] = set()
         self._saved = log.START
         self._mismatches: set[str] = set()
         self._unused: dict[str, Entry] = {}
@@ -59,7 +60,7 @@ class AuditRecorder:
             consents = self._consents.read_all()
             for name in sorted(consents.keys() | self._load_decisions().keys()):
                 consent = consents.get(name, Consent(name=name))
-                self._record_decision(name, None if consent is None else consent.spec)
+                self._record_decision(name, consent)
             # If the owner is changing the consent just now, the next poll tries again.
             with contextlib.suppress(UsageError, errors.Conflict, errors.Gone):
                 self._save_mark([consent for consent in consents.values() if consent is not None])
@@ -97,7 +98,7 @@ class AuditRecorder:
         """Record why an output stays at the site. If that fails, return why."""
         why = {"reason": problem.reason, "message": problem.message}
         try:
-            self._record_decision(consent.name, consent.spec)
+            self._record_decision(consent.name, consent)
             self._append(_identify("withheld", offer) | why)
         except NotRecorded as error:
             return error.problem
@@ -105,23 +106,31 @@ class AuditRecorder:
 
     def _record_once(self, offer: Offer, consent: Consent, entry: Entry) -> None:
         """Append an entry, unless the last try already did so and then failed."""
-        self._record_decision(consent.name, consent.spec)
+        self._record_decision(consent.name, consent)
         if json.dumps(self._unused.get(offer.id)) != json.dumps(entry):  # NaN equals no NaN
             self._append(entry)
             self._unused[offer.id] = entry
 
-    def _record_decision(self, name: str, spec: ConsentSpec | None) -> None:
-        latest = self._load_decisions()
+    def _record_decision(self, name: str, consent: Consent | None) -> None:
+        """Record the consent's roster and its answer if they are new. None is an invalid one."""
+        latest, spec = self._load_decisions(), None if consent is None else consent.spec
+        roster = consent and decisions.describe_roster(consent)
+        if roster and roster["fingerprint"] not in self._rosters:
+            self._append(roster)
+            self._rosters.add(roster["fingerprint"])
         if name not in self._compared or self._compared[name] != spec:
             for entry in decisions.list_changes(name, spec, latest.get(name)):
-                self._append(entry)
+                self._append(decisions.add_request(entry, consent) if consent else entry)
                 latest[name] = entry
             self._compared[name] = spec
 
     def _load_decisions(self) -> dict[str, Entry]:
         if self._decisions is None:
             with self._explain_errors():
-                self._decisions = decisions.find_latest(log.read_entries(self._root))
+                events = (*decisions.EVENTS, decisions.ROSTER)
+                entries = [one for one in log.read_entries(self._root) if one["event"] in events]
+            self._decisions = decisions.find_latest(entries)
+            self._rosters = {str(one["fingerprint"]) for one in entries if "fingerprint" in one}
             self._compared = {}
         return self._decisions
 

@@ -1,6 +1,7 @@
 """Asks the owner about a training before its first task, so that all sites can review it at once.
 
-A request never becomes a task: its only steps are to ask and to report the answer.
+A request never becomes a task: its only steps are to ask and to report the answer, which says
+whether the first task could start. A private training waits for that; see `rounds.readiness`.
 """
 
 from collections.abc import Mapping
@@ -11,17 +12,25 @@ from fedoperator.protocol.offers import Progress
 from fedoperator.sites.agent import actions
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_status, format_title
-from fedoperator.sites.agent.steps import Action, NextStep, TaskState, next_step
+from fedoperator.sites.agent.steps import SITE_NOT_READY, Action, NextStep, TaskState, next_step
 from fedoperator.sites.records.consent.coverage import consent_name
 
 
 def select(listing: Listing) -> dict[str, OfferedTask]:
     """The valid requests of the participants that have no task, which would ask for them. Each
     consent gets one, because two would keep overwriting each other."""
-    busy = {consent_name(task.offer) for task in listing.tasks.values() if task.offer}
+    busy = {
+        consent_name(task.offer) for task in listing.tasks.values() if task.offer and _asks(task)
+    }
     offers = ((name, one, one.offer) for name, one in listing.requests.items())
     by_consent = {consent_name(offer): (name, one) for name, one, offer in offers if offer}
     return dict(entry for consent, entry in by_consent.items() if consent not in busy)
+
+
+def _asks(task: OfferedTask) -> bool:
+    """A private training waits for the answer to its request even after the tasks of round 0."""
+    assert task.offer is not None
+    return not (task.is_finished and task.offer.task.round == 0 and task.offer.task.budget)
 
 
 def advance(agent: Agent, requests: Mapping[str, OfferedTask]) -> None:
@@ -37,6 +46,8 @@ def advance(agent: Agent, requests: Mapping[str, OfferedTask]) -> None:
         )
         if state.blockers:
             step = next_step(state)
+            if not state.lacks_consent:  # the coordinator learns only that the answer is no
+                step = NextStep(step.action, Progress(reason=SITE_NOT_READY))
             line = format_status(name, state, step, agent.consents.flags)
         else:
             step = NextStep(Action.WAIT, Progress())

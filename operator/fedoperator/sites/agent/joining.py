@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, Protocol
 
@@ -23,6 +23,9 @@ from fedoperator.protocol.message import Message, Name
 from fedoperator.sites.agent.transport import errors
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.responses import read_json
+from fedoperator.sites.agent.transport.trust import Trust
+from fedoperator.sites.records.audit import decisions
+from fedoperator.sites.records.audit import log as audit_log
 from fedtrain.common import installation
 
 Part = Literal["agent", "identity", "joining"]
@@ -30,6 +33,7 @@ Part = Literal["agent", "identity", "joining"]
 
 CA_FILE, _MEMBERSHIP_FILE = "ca.crt", "joined.json"
 _POLL_INTERVAL = 2.0
+_NEW_PLACE = "leave out --out, and set your privacy limit again, because each --out has its own"
 
 
 class KeyStore(Protocol):
@@ -95,30 +99,31 @@ def read_membership(store: KeyStore) -> Membership | None:
 def join(
     invitation: Invitation, store: KeyStore, ca: Path | None, log: Callable[[str], None]
 ) -> None:
-    """Join, unless that is done, and wait for the coordinator if need be. `ca` replaces the
-    invitation's CAs. Raises UsageError for a refusal, and OSError."""
+    """Join, unless that is done, and wait for the coordinator if need be. `ca` is trusted
+    beside the invitation's CAs. Raises UsageError for a refusal, and OSError."""
     digest, known = keys.hash_key(invitation.token), read_membership(store)
     # An invitation that was altered to name another gateway must not get the same keys.
     draft = keys.hash_key(invitation.to_text())[-32:]
     if known is not None and known.name != invitation.name:
-        remedy = "use another --out or namespace"
+        remedy = f"{_NEW_PLACE}, or use another namespace"
         raise UsageError(f"this site is {known.name}, but {invitation.name} is invited; {remedy}")
+    trusted = "".join(map(ssl.DER_cert_to_PEM_cert, invitation.authorities))
+    if ca is not None:  # a firewall that inspects TLS today may stop doing so
+        trusted += _read_authorities(ca)
     if known is None or known.invitation != digest:
         if (text := store.read("joining", draft)) is None:
             if store.read("agent", "key") and not (known and known.url == invitation.url):
                 raise UsageError(
                     "this site has keys that may be for another gateway, and joining would replace "
-                    "them; use another --out or namespace, or if you no longer need them, delete "
-                    "`key` in --out or in the agent's Secret"
+                    "them; if you no longer need them, delete `key` in --out or in the agent's "
+                    f"Secret, and otherwise {_NEW_PLACE}, or use another namespace"
                 )
             text = json.dumps(_generate_keys(invitation).to_document())
             store.write("joining", {draft: text})
         new = _NewKeys.from_document(json.loads(text))
-        trusted = "".join(map(ssl.DER_cert_to_PEM_cert, invitation.authorities))
         with tempfile.NamedTemporaryFile("w") as file:
             print(trusted, file=file, flush=True)
-            _propose(invitation, new, ca or (Path(file.name) if trusted else None), log)
-        trusted = ca.read_text() if ca else trusted
+            _propose(invitation, new, Path(file.name) if trusted else None, log)
         if new.secret_key is not None:
             store.write("identity", {"key": f"{new.secret_key}\n"})
         joined = Membership(
@@ -131,7 +136,25 @@ def join(
         record = json.dumps(joined.to_document())
         store.write("agent", {"key": new.key, CA_FILE: trusted or None, _MEMBERSHIP_FILE: record})
         log(f"joined {invitation.url} as {invitation.name}")
+    elif ca is not None:
+        record = json.dumps(replace(known, has_ca=True).to_document())
+        store.write("agent", {CA_FILE: trusted, _MEMBERSHIP_FILE: record})
     store.write("joining", {draft: None})
+
+
+def _read_authorities(path: Path) -> str:
+    """The certificates in a file, in PEM. Raises UsageError if the agent could not use them."""
+    Trust(path).create_context()
+    return path.read_text("utf-8-sig", errors="replace")
+
+
+def record_membership(root: Path, joined: Membership) -> None:
+    """Add the site's invitation to its audit log, once. Raises OSError."""
+    fields = {"gateway": joined.url, "site": joined.name, "invitation": joined.invitation[-12:]}
+    for entry in audit_log.read_entries(root):
+        if entry["event"] == decisions.JOINED and entry.get("invitation") == fields["invitation"]:
+            return
+    audit_log.append(root, decisions.JOINED, fields)
 
 
 def _generate_keys(invitation: Invitation) -> _NewKeys:

@@ -29,6 +29,7 @@ from fedoperator.sites.agent.status_lines import format_status
 from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.records.consent.coverage import consent_name
+from fedoperator.sites.records.consent.shown_request import RESTORE_WARNING
 
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
@@ -73,7 +74,8 @@ def poll(agent: Agent) -> bool:
 
 
 def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
-    started, newest, changed = agent.runner.statuses(), _newest_offer_ids(tasks.values()), False
+    started, changed = agent.runner.statuses(), False
+    newest = _newest_offer_ids([*tasks.values(), *agent.early.values()])
     kept = retention.select_last_failures(started)
     for name in sorted(tasks.keys() | started.keys()):
         task, workload = tasks.get(name), started.get(name)
@@ -181,8 +183,25 @@ def _request_roster(agent: Agent) -> None:
         agent.requests.delay(_ROSTER, 1.0)  # the gateway may have dropped it since its notice
 
 
+def _compare_tokens(agent: Agent, token: str | None) -> bool:
+    """Notice a restore, and return whether the agent may act on the gateway's list."""
+    try:
+        if agent.tokens.compare(token):
+            agent.log(f"warning: nothing runs until you answer again. {RESTORE_WARNING}")
+        agent.client.use_tokens(agent.tokens.list_latest())
+    except OSError as error:
+        if token is None:
+            return True  # there is nothing to compare, and no result leaves without a new token
+        agent.terminal.set_status(GATEWAY, f"cannot compare the gateway's token: {error}; retrying")
+        agent.requests.delay(GATEWAY, actions.POLL_INTERVAL)
+        return False
+    return True
+
+
 def _handle_offers(agent: Agent, listing: Listing) -> None:
     """Store the new list of offers, and delete the files and records of all other tasks."""
+    if not _compare_tokens(agent, listing.token):
+        return
     finished = {name for name, task in (agent.tasks or {}).items() if task.is_finished}
     agent.cursor, agent.tasks, agent.resident = listing.cursor, listing.tasks, listing.resident
     agent.takes_progress = listing.takes_progress

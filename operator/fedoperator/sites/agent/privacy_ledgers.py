@@ -21,7 +21,7 @@ from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.ledger import location, logged_spending, old_noise
+from fedoperator.sites.records.ledger import location, logged_spending, old_noise, overview
 from fedoperator.sites.records.ledger.location import Location
 from fedoperator.sites.records.ledger.overview import read_whole
 from fedtrain.contract import (
@@ -86,6 +86,11 @@ def check_start(
         claim = uncounted[0]
         remedy = f"copy the folder privacy/ of the claim {claim} to {path}/{claim}/privacy"
         return [blockers.build(Reason.LEDGER_INCOMPLETE, _LACKS_TRAININGS, remedy)]
+    # A task that has been offered fails instead, so that its round need not wait.
+    if offer.is_early and not unfit and overview.lacks_room(folder.root, offer, given):
+        message = "the site's privacy limit has no room for the training"
+        remedy = f"raise it with `fedtrain privacy limit EPSILON --folder {path}`"
+        return [blockers.build(Reason.NO_ROOM, message, remedy)]
     return check_history(folder, offer, given) or unfit
 
 

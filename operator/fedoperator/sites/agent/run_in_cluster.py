@@ -13,7 +13,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import key_file, loop
+from fedoperator.sites.agent import joining, key_file, loop
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.consent.context import Coordinator
@@ -94,6 +94,12 @@ def run(options: argparse.Namespace) -> None:
         key = key_file.read(options.secret / "key", remedy)
         if key is None:
             raise UsageError(f"{options.secret}/key does not exist; {remedy}")
+        joined = joining.read_membership(joining.KeyFolder(options.secret))
+        if joined is not None:
+            try:
+                joining.record_membership(folder.root, joined)
+            except OSError as error:  # no task starts either, and the agent then says why
+                _log.warning("cannot record the invitation", extra={"error": str(error)})
         trust = Trust(options.secret / "ca.crt", is_in_secret=True)
         client = GatewayClient(options.url, options.name, key, trust)
         namespace = NamespaceCache(options.namespace, options.name)
@@ -113,7 +119,13 @@ def run(options: argparse.Namespace) -> None:
             runner=runner,
             client=client,
             consents=ClusterConsentStore(
-                namespace, folder, coordinator, chart, network, host.explain_wait
+                namespace,
+                folder,
+                coordinator,
+                chart,
+                network,
+                host.explain_wait,
+                awaits_roster=joined is not None and joined.needs_roster,
             ),
             terminal=terminal,
             requests=PendingRequests(signals.wake),

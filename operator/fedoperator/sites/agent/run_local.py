@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from fedoperator.api.base import parse_duration
+from fedoperator.api.base import StatusModel, parse_duration
 from fedoperator.common.errors import UsageError
+from fedoperator.common.files import write_atomic
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
 from fedoperator.runtime import gpu_discovery, page_server
@@ -27,10 +28,12 @@ from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.records import storage
+from fedoperator.sites.records import account, storage
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedoperator.sites.records.consent.script_digests import SiteScripts
 from fedtrain import contract
+
+_OPTIONS_FILE = "options.json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +63,14 @@ class SiteOptions:
     ui: bool = False
 
 
+class _JoinOptions(StatusModel):
+    """The options with which the site has joined. --yes is left out, so it is never implied."""
+
+    scripts: str | None = None
+    jobs: int | None = None
+    resident: str | None = None
+
+
 def run(options: SiteOptions) -> int:
     """Run the site's tasks until a signal arrives, and return the exit code. Raises UsageError."""
     folder = RunDir(options.out.resolve())
@@ -70,6 +81,7 @@ def run(options: SiteOptions) -> int:
         if folder.read_training() is not None:
             raise UsageError(f"--out {folder.root} belongs to `fedtrain run`; use another folder")
         terminal, is_invited = Terminal(folder.root), options.identity is None
+        _enter_account(folder.root, terminal)
         options = _join(options, joining.KeyFolder(folder.root), terminal)
         url, name, scripts = options.url, options.name, options.scripts
         assert url is not None
@@ -151,6 +163,44 @@ def run(options: SiteOptions) -> int:
             return 128 + signals.received[0]
 
 
+def _enter_account(root: Path, terminal: Terminal) -> None:
+    """Make the folder known to the account's other agents. Raises UsageError."""
+    account.check_place(root)
+    try:
+        account.register(root)
+    except OSError as error:
+        terminal.log(
+            f"warning: cannot write to {account.find_home()} ({error.strerror}), so other agents "
+            "of this account cannot warn of this folder's privacy limit"
+        )
+    if account.is_membership(root):
+        with account.lock(root.parent):  # another agent may be charging this one's last tasks
+            terminal.log(f"this site's directory is {root}")
+
+
+def _recall_options(options: SiteOptions, root: Path) -> SiteOptions:
+    """Store the options that come with an invitation, or else fill in those that did."""
+    path = root / _OPTIONS_FILE
+    if options.invitation is not None:
+        scripts = options.scripts and str(options.scripts.resolve())
+        given = _JoinOptions(scripts=scripts, jobs=options.jobs, resident=options.resident)
+        write_atomic(path, given.model_dump_json(), durable=True)
+        return options
+    try:
+        known = _JoinOptions.model_validate_json(path.read_bytes())
+    except FileNotFoundError:
+        return options
+    except ValueError as error:
+        raise UsageError(f"{path} is damaged; delete it, and pass the options again") from error
+    if options.scripts is None and known.scripts is not None:
+        if not Path(known.scripts).is_dir():
+            raise UsageError(f"the site's scripts in {known.scripts} are gone; pass --scripts")
+        options = replace(options, scripts=Path(known.scripts))
+    return replace(
+        options, jobs=options.jobs or known.jobs, resident=options.resident or known.resident
+    )
+
+
 def _join(options: SiteOptions, store: joining.KeyFolder, terminal: Terminal) -> SiteOptions:
     """Use the invitation, if any. Returns the options with defaults of a site that has joined."""
     try:
@@ -160,16 +210,19 @@ def _join(options: SiteOptions, store: joining.KeyFolder, terminal: Terminal) ->
             )
         if (joined := joining.read_membership(store)) is None:
             return options
+        joining.record_membership(store.root, joined)
+        options = _recall_options(options, store.root)
         scripts = options.scripts or store.root / "scripts"  # a recipe needs none
         scripts.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise UsageError(f"{error.filename or store.root}: {error.strerror}") from error
+    own_ca = None if options.invitation else options.ca  # `join` has stored it with the others
     return replace(
         options,
         url=options.url or joined.url,
         name=options.name or joined.name,
         scripts=scripts,
-        ca=options.ca or (store.root / joining.CA_FILE if joined.has_ca else None),
+        ca=own_ca or (store.root / joining.CA_FILE if joined.has_ca else None),
         identity=options.identity or (store.locate("identity") if joined.needs_roster else None),
     )
 

@@ -9,6 +9,7 @@ from fedoperator.common import escape
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer, Progress
+from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.audit_recorder import AuditRecorder
@@ -24,6 +25,7 @@ from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.records import base_cache, storage
+from fedoperator.sites.records.restores import Tokens
 from fedtrain.contract import ProgressRecord
 
 
@@ -105,9 +107,11 @@ class Agent:
     results: ResultKeeper = field(init=False)
     recorder: AuditRecorder = field(init=False)
     copies: LedgerCopies = field(init=False)
+    tokens: Tokens = field(init=False)
 
     def __post_init__(self) -> None:
         self.transfers = Transfers(self.client)
+        self.tokens = Tokens(self.folder.root)
         self.results = ResultKeeper(
             folder=self.folder,
             client=self.client,
@@ -122,6 +126,15 @@ class Agent:
 
     def log(self, text: str) -> None:
         self.terminal.log(escape.line(text))
+
+    def renew_token(self) -> Problem | None:
+        """Draw the token for a report that a restore must not undo, or return why that fails."""
+        try:
+            self.tokens.renew()
+            self.client.use_tokens(self.tokens.list_latest())
+        except OSError as error:
+            return Problem(reason=SITE_DISK_FAILED, message=f"cannot store a token: {error}")
+        return None
 
     def list_open_offers(self) -> list[Offer]:
         """The gateway also lists finished tasks, but their files are no longer needed."""

@@ -77,6 +77,10 @@ class JobTaskStore(TaskStore):
         self._require_sites()
         return {name: site["spec"]["keys"] for name, site in self.sites.items()}
 
+    def read_token(self, site: str) -> str | None:
+        token: str | None = (self.sites.get(site, {}).get("status") or {}).get("token")
+        return token
+
     def invited_sites(self) -> Mapping[str, SiteSpec]:
         self._require_sites()
         specs = ((name, site["spec"]) for name, site in self.sites.items())

@@ -22,7 +22,7 @@ from fedoperator.api.site import SiteTraining
 from fedoperator.common import escape
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import ProposedRoster
-from fedoperator.protocol.listing import Listing
+from fedoperator.protocol.listing import TOKENS_HEADER, Listing
 from fedoperator.protocol.notices import (
     FEATURES_HEADER,
     IDLE_PHASES,
@@ -180,6 +180,9 @@ class Gateway:
         if route is not Route.GOODBYE:  # an agent that leaves must not take the site's slot
             await self._admit_agent(request, site)
             await self._mark_connected(request, site)
+            self.records.tokens.setdefault(site, self._store.read_token(site))
+            self.records.record_tokens(site, request.headers.get(TOKENS_HEADER, ""))
+            self.records.record_features(site, request.headers.get(FEATURES_HEADER, ""))
         return await handler(request, site)
 
     def _authenticate(self, request: web.Request) -> str:
@@ -244,6 +247,8 @@ class Gateway:
         self._authenticate(request)  # the key may have been revoked during the wait
         if slot.nonce and agent == slot.agent:
             listing["mark"] += f".{slot.nonce}"
+        if token := self.records.tokens.get(site):  # not part of the mark, so it wakes no poll
+            listing["token"] = token
         self.confirmations.record_answer(site, listing)
         return web.json_response(listing)
 

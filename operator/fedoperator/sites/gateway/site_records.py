@@ -8,6 +8,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
 from fedoperator.api.site import MAX_TRAININGS, ConsentState, SiteTraining
+from fedoperator.protocol.listing import is_token
+from fedoperator.protocol.notices import READINESS_FEATURE
 from fedoperator.protocol.offers import Offer, Progress
 
 _CONSENT_BY_REASON: Mapping[str, ConsentState | None] = {
@@ -26,6 +28,20 @@ class SiteRecords:
     def __init__(self) -> None:
         self._by_site: defaultdict[str, dict[str, SiteTraining]] = defaultdict(dict)
         self.changed = asyncio.Event()
+        self.tokens: dict[str, str | None] = {}
+        self.reports_readiness: dict[str, bool] = {}
+
+    def record_tokens(self, site: str, header: str) -> None:
+        """Take the last token in a request's header, if it follows the one that the gateway has."""
+        tokens = [word for word in header.split() if is_token(word)]
+        if tokens and self.tokens.get(site) in (None, *tokens):
+            self.tokens[site] = tokens[-1]
+
+    def record_features(self, site: str, header: str) -> None:
+        reports = READINESS_FEATURE in header.replace(",", " ").split()
+        if self.reports_readiness.get(site) != reports:
+            self.reports_readiness[site] = reports
+            self.changed.set()
 
     def record(self, site: str, facts: SiteTraining) -> None:
         """Note facts about a site's part in a training, and keep those that are not given.
@@ -52,6 +68,8 @@ class SiteRecords:
                 consent = "Withdrawn"  # the agent can tell only while a task runs
             consents = {offered.participant: consent}
             facts = SiteTraining(name=offered.training, uid=offered.uid, consents=consents)
+            if offer.is_early and offered.budget is not None:
+                facts = facts.replace(ready={offered.participant: not report.reason})
             self.record(site, facts)
 
     def merge(self, site: str, stored: Iterable[SiteTraining]) -> dict[str, SiteTraining]:
@@ -68,6 +86,7 @@ def _update(old: SiteTraining | None, facts: SiteTraining) -> SiteTraining:
         return facts
     return old.replace(
         consents=old.consents | facts.consents,
+        ready=(old.ready or {}) | (facts.ready or {}) or None,
         check=facts.check or old.check,
         has_result=old.has_result if facts.has_result is None else facts.has_result,
     )

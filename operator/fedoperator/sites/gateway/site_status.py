@@ -55,6 +55,9 @@ def next_status(old: SiteStatus, site: str, gateway: Gateway, store: TaskStore) 
     return update_connection(old, site, gateway.liveness, datetime.now(UTC)).replace(
         second_agent=(slot.duplicate_seen_at if slot else "") or old.second_agent,
         work=format_tasks(tasks),
+        token=gateway.records.tokens.get(site) or old.token,
+        reports_readiness=gateway.records.reports_readiness.get(site, old.reports_readiness)
+        or None,
         trainings=add_activity(gateway.records.merge(site, old.trainings).values(), tasks),
     )
 
@@ -118,7 +121,7 @@ def is_urgent(old: SiteStatus, new: SiteStatus) -> bool:
     def extract_facts(status: SiteStatus) -> SiteStatus:
         reported = (one for one in status.trainings if one.consents or one.check or one.has_result)
         trainings = sorted((one.replace(activity="") for one in reported), key=lambda one: one.name)
-        return status.replace(work="", last_contact=None, trainings=trainings)
+        return status.replace(work="", last_contact=None, token=None, trainings=trainings)
 
     return extract_facts(old) != extract_facts(new)
 
@@ -179,6 +182,7 @@ class FileWriter:
             self._stored = site_status_file.read(folder)
         except UsageError:
             _log.warning("%s is damaged; starting a new one", site_status_file.FILE)
+        gateway.records.tokens |= {name: status.token for name, status in self._stored.items()}
 
     async def sync(self) -> None:
         """Write the file if it is out of date. A full disk must not end the gateway."""

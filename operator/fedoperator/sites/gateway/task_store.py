@@ -39,6 +39,10 @@ class TaskStore(ABC):
     def site_keys(self) -> Mapping[str, Collection[str]]:
         """The digests of each site's keys."""
 
+    def read_token(self, site: str) -> str | None:
+        """The token in the site's stored status, if the store holds that."""
+        return None
+
     @abstractmethod
     def invited_sites(self) -> Mapping[str, SiteSpec]:
         """The sites that have an invitation, used or not."""

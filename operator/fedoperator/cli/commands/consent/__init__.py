@@ -1,6 +1,7 @@
 """`fedtrain consent NAME`: allow or refuse a coordinator's request to train on your data."""
 
 import argparse
+import functools
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,8 +18,8 @@ DATA = "DATA"
 
 DESCRIPTION = """\
 Review a coordinator's latest request to train on your data, then allow or refuse it. Your answer
-is stored in the FederatedConsent NAME in the site's cluster. Without Kubernetes, pass the
-directory of `fedtrain site run` as --out, and the answer is stored in DIR/consents/NAME.yaml.
+is stored in the FederatedConsent NAME in the site's cluster. Without Kubernetes, it is
+stored in consents/NAME.yaml of the agent's directory.
 You can also edit the object or the file directly; the agent picks up changes immediately.
 
 For a recipe with a privacy budget, you are also asked which column identifies a person, unless an
@@ -79,7 +80,7 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
         "--data",
         metavar="CLAIM",
         help=(
-            "PVC with the training data, mounted at /data; with --out, a directory, passed "
+            "PVC with the training data, mounted at /data; without Kubernetes, a directory, passed "
             f"to the script as ${DATA}"
         ),
     )
@@ -87,7 +88,7 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
         "--base",
         metavar="CLAIM",
         help=(
-            "PVC (with --out, a directory) with your own copy of the base model (default: "
+            "PVC (without Kubernetes, a directory) with your own copy of the base model (default: "
             "download it from the gateway if the training sets model.base.hub)"
         ),
     )
@@ -135,7 +136,10 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
     )
     parsing.add_cluster_flags(parser)
     parser.add_argument(
-        "--out", metavar="DIR", type=Path, help="agent directory of a site without Kubernetes"
+        "--out",
+        metavar="DIR",
+        type=Path,
+        help="agent directory (default: your account's site, or else the cluster)",
     )
 
 
@@ -160,6 +164,7 @@ def run(options: argparse.Namespace) -> int:
                 site.name,
                 flags=site.flags,
                 on_cluster=site.on_cluster,
+                list_other_limits=functools.partial(site.list_other_limits, consent),
                 asks_person=options.person_column is None and not options.one_record_per_person,
                 comparison=comparison.build(shown, wanted, last, options.out),
             )

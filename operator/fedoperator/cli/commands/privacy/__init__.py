@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api.base import NAME_PATTERN, UID_PATTERN
-from fedoperator.cli import parsing, table
+from fedoperator.cli import parsing, site_flags, table
 from fedoperator.cli.commands.privacy import lost_ledger
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.ledger import ledger_check, ledger_text
+from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import ledger_changes
 from fedoperator.sites.records.ledger import location, old_noise
 from fedtrain.privacy import ledger
@@ -128,16 +129,25 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def _add_place(parser: argparse.ArgumentParser, name: str, **how: Any) -> None:
-    place = parser.add_mutually_exclusive_group(required=True)
+    parser.set_defaults(fail=parser.error)
+    place = parser.add_mutually_exclusive_group()
     place.add_argument(name, metavar="FOLDER", type=Path, help="ledger directory", **how)
     place.add_argument(
-        "--out", metavar="DIR", type=Path, help="agent directory of a site, for its default ledger"
+        "--out",
+        metavar="DIR",
+        type=Path,
+        help="agent directory of a site, for its default ledger (default: your account's site)",
     )
 
 
 def _resolve_folder(options: argparse.Namespace) -> Path:
-    if options.out is None:
+    if options.folder is not None:
         return Path(options.folder)
+    # All memberships have the same limit and the same total.
+    is_shared = "uid" not in options and "choice" not in options
+    site_flags.default_to_account(options, uid=vars(options).get("uid"), takes_any=is_shared)
+    if options.out is None:
+        options.fail("this account has no site; name a ledger's FOLDER, or a site with --out")
     folder = location.Location(options.out).old_folder
     if ledger_check.find_site_ledger(folder) is None:
         remedy = "start `fedtrain site run` there once, or name a ledger as FOLDER"
@@ -237,15 +247,24 @@ def _limit(options: argparse.Namespace) -> int:
         folder = ledger_check.resolve_for_limit(options.folder, is_claim=options.claim)
         try:
             limit = ledger.Limit(epsilon=options.epsilon, delta=options.delta)
-            if (site := ledger_check.find_site_ledger(options.folder)) is not None:
-                ledger_changes.record_limit(site.root, site.name, site.part, limit)
-            ledger.set_limit(folder, limit.epsilon, limit.delta)
+            _store_limit(folder, ledger_check.find_site_ledger(options.folder), limit)
         except (ValueError, OSError) as error:
             raise UsageError(f"the limit was not written: {error}") from error
         known = ledger.read(folder)
         totals = ledger_check.describe_loss(options.folder) or ledger_text.summarize(known)
         print("\n".join([*totals, *_describe_old_noise(options.folder, known)]))
     return 0
+
+
+def _store_limit(folder: Path, site: location.Location | None, limit: ledger.Limit) -> None:
+    """Record the limit in the audit log of every site that it applies to, and only then set it."""
+    if site is not None and site.part:
+        ledger_changes.record_limit(site.root, site.name, site.part, limit)
+    elif site is not None:
+        folder = site.shared_folder
+        for root in account.list_sharing(site.root):
+            ledger_changes.record_limit(root, site.name, "", limit)
+    ledger.set_limit(folder, limit.epsilon, limit.delta)
 
 
 def _allow(options: argparse.Namespace) -> int:

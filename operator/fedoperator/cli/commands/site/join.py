@@ -35,7 +35,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--ca",
         metavar="FILE",
         type=Path,
-        help="trust the CAs in this PEM file instead of the invitation's, as behind a proxy that "
+        help="trust the CAs in this PEM file beside the invitation's, as behind a proxy that "
         "inspects TLS",
     )
     parsing.add_cluster_flags(parser)

@@ -5,7 +5,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from fedoperator.cli import parsing, table
+from fedoperator.cli import parsing, site_flags, table
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.records.audit import formats, log
@@ -16,7 +16,7 @@ Show the site's audit log: each consent that was given, changed or withdrawn, ea
 started, and each result that left. The command always checks the log's hash chain, and fails if
 a line was changed or removed.
 
-Without Kubernetes, pass the directory of `fedtrain site run` as --out. On a cluster, a temporary
+Without Kubernetes, it reads your account's site, or the directory --out. On a cluster, a temporary
 pod reads the agent's claim, which also works after `helm uninstall`."""
 
 
@@ -56,7 +56,9 @@ def add_parser(commands: parsing.Commands) -> None:
 def run(options: argparse.Namespace) -> int:
     from fedoperator.sites.records.audit.inspection import check_folder
 
-    if options.out is not None and options.copy is not None:
+    if options.copy is None:
+        site_flags.default_to_account(options)
+    elif options.out is not None:
         raise UsageError(f"--copy is for a cluster; the files are already in {options.out}")
     try:
         if options.out is not None:

@@ -4,7 +4,7 @@ import argparse
 import shutil
 from pathlib import Path
 
-from fedoperator.cli import parsing, table
+from fedoperator.cli import parsing, site_flags, table
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.runtime.run_directory import RunDir
@@ -32,16 +32,19 @@ def add_parser(commands: parsing.Commands) -> None:
         "--out",
         metavar="OUT",
         type=Path,
-        required=True,
-        help="--out directory of `fedtrain site run`, or /site in the agent's pod",
+        help="--out directory of `fedtrain site run`, or /site in the agent's pod (default: your "
+        "account's site)",
     )
     parser.add_argument("--remove", metavar="ID", help="remove the model with this ID")
-    parser.set_defaults(act=run)
+    parser.set_defaults(act=run, fail=parser.error)
 
 
 def run(options: argparse.Namespace) -> int:
     from fedoperator.sites.records import base_cache
 
+    site_flags.default_to_account(options)
+    if options.out is None:
+        options.fail("this account has no site; name one with --out")
     if not (options.out / "sent").is_dir():
         raise UsageError(f"--out {options.out} is not the folder of a site's agent")
     kept = {

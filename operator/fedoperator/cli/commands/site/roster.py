@@ -23,7 +23,10 @@ def add_parser(commands: parsing.Commands) -> None:
         "--fingerprint", metavar="DIGITS", nargs="+", help="what the other members have read out"
     )
     parser.add_argument(
-        "--out", metavar="DIR", type=Path, help="the agent's directory (default: use the cluster)"
+        "--out",
+        metavar="DIR",
+        type=Path,
+        help="the agent's directory (default: your account's site, or else the cluster)",
     )
     parsing.add_cluster_flags(parser)
     parser.set_defaults(act=run)

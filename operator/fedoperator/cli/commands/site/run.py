@@ -1,13 +1,14 @@
-"""`fedtrain site run --join INVITATION --out OUT`: run the agent of a site."""
+"""`fedtrain site run --join INVITATION`: run the agent of a site."""
 
 import argparse
 import re
 from pathlib import Path
 
 from fedoperator.api import base
-from fedoperator.cli import parsing
+from fedoperator.cli import parsing, site_flags
 from fedoperator.cli.commands.site import join
 from fedoperator.common.errors import UsageError
+from fedoperator.sites.records import account
 
 DESCRIPTION = """\
 Start the site agent, which connects to a coordinator's gateway and runs this site's tasks
@@ -15,8 +16,12 @@ locally. It makes only outbound connections, and runs nothing without your conse
 on the page of --ui, at its prompt, or with `fedtrain consent`.
 
 With --join, it makes the site's keys and sends their public parts to the coordinator. OUT then
-remembers the gateway, and has the signing key in identity/. Without an invitation, pass URL, --name
-and --scripts, and send the coordinator the FederatedSite that the agent prints.
+remembers the gateway, --scripts, --jobs and --resident, and has the signing key in identity/.
+Without an invitation, pass URL, --name and --scripts, and send the coordinator the FederatedSite
+that the agent prints.
+
+Without --out, each coordinator gets a directory in ~/.fedtrain ($FEDTRAIN_HOME), and all of them
+share one privacy ledger and limit, in ~/.fedtrain/privacy-ledgers.
 
 To resume after Ctrl-C or a crash, rerun the same command. OUT contains key (keep it private),
 consents/, results/ (final models), audit/ (for `fedtrain site log`), agent.log, logs/ (script
@@ -47,13 +52,18 @@ def add_parser(commands: parsing.Commands) -> None:
         help="working directory for trainer commands",
     )
     run.add_argument(
-        "--out", metavar="OUT", type=Path, required=True, help="directory for the agent's state"
+        "--out",
+        metavar="OUT",
+        type=Path,
+        help="directory for the agent's state, with a privacy ledger and limit of its own "
+        "(default: a directory in ~/.fedtrain)",
     )
     run.add_argument(
         "--ca",
         metavar="FILE",
         type=Path,
-        help="trust only the CAs in this PEM file (default: the invitation's, or the system's)",
+        help="trust only the CAs in this PEM file, and with --join those of the invitation "
+        "(default: the invitation's, or the system's)",
     )
     run.add_argument(
         "--jobs",
@@ -94,8 +104,15 @@ def _run(options: argparse.Namespace) -> int:
 
     if options.join and (options.url or options.name or options.identity):
         raise UsageError("--join sets URL, --name and --identity, so leave them out")
+    invitation = options.join and joining.read_invitation("".join(options.join))
     is_complete = options.url and options.name and options.scripts
-    if not (options.join or is_complete or joining.read_membership(joining.KeyFolder(options.out))):
+    if options.out is None and invitation:
+        options.out = account.create_membership(invitation.name, invitation.url)
+    elif options.out is None and is_complete:
+        options.out = account.create_membership(options.name, options.url)
+    site_flags.default_to_account(options)
+    has_joined = options.out and joining.read_membership(joining.KeyFolder(options.out))
+    if not (invitation or is_complete or has_joined):
         options.fail("pass --join with your invitation, or else URL, --name and --scripts")
     return run_local.run(
         run_local.SiteOptions(
@@ -108,7 +125,7 @@ def _run(options: argparse.Namespace) -> int:
             allow_all=options.yes,
             identity=options.identity,
             resident=options.resident,
-            invitation=options.join and joining.read_invitation("".join(options.join)),
+            invitation=invitation,
             ui=options.ui,
         )
     )

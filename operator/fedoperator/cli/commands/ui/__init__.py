@@ -28,7 +28,8 @@ def add_parser(commands: parsing.Commands) -> None:
         "--out",
         metavar="DIR",
         type=Path,
-        help="directory of `fedtrain site run` or `fedtrain run` (default: use the cluster)",
+        help="directory of `fedtrain site run` or `fedtrain run` (default: your account's site, or "
+        "else the cluster)",
     )
     parsing.add_cluster_flags(parser)
     parser.add_argument(

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 
+from fedoperator.cli import site_flags
 from fedoperator.cli.commands.ui.trainings import Trainings
 from fedoperator.client import training_reader
 from fedoperator.client.kube import ApiError, KubeClient
@@ -42,6 +43,7 @@ class Target:
 
 def resolve(options: argparse.Namespace) -> Target:
     """Raises UsageError."""
+    site_flags.default_to_account(options)
     if options.out is None:
         remedy = "set KUBECONFIG, or pass the directory of an agent or a local run as --out"
         server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)

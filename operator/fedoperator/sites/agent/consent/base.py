@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from pathlib import Path
 from typing import Protocol
 
 from fedoperator.api.consent import (
@@ -15,10 +16,12 @@ from fedoperator.api.consent import (
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.sites.agent.consent.context import with_context
-from fedoperator.sites.records.consent import blockers, earlier, shared_noise
+from fedoperator.sites.records import restores
+from fedoperator.sites.records.consent import blockers, earlier, shared_noise, shown_request
 from fedoperator.sites.records.consent.blockers import Reason, lack_consent
 from fedoperator.sites.records.consent.coverage import Consent, find_blockers
 from fedoperator.sites.records.consent.recipe_command import check_answers
+from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import Role
 
 
@@ -85,6 +88,7 @@ def evaluate(
     now: datetime,
     context: RequestContext,
     *,
+    root: Path,
     check_code: Callable[[], Iterable[Blocker]],
     check_site: Callable[[], Iterable[Blocker]],
 ) -> tuple[Consent, list[Blocker]]:
@@ -93,7 +97,13 @@ def evaluate(
     Each check runs only if those before it pass, so a coordinator learns nothing about the site
     until its owner has consented.
     """
-    found = find_blockers(old, offer, now) or list(check_code()) or list(check_site())
+    context = context.replace(restore=restores.read_last(root))
+    found = find_blockers(old, offer, now) or shown_request.check(old.spec, context)
+    found = found or list(check_code()) or list(check_site())
+    if offer.task.budget is not None and (lack_consent(found) or offer.is_early):
+        context = context.replace(
+            exceeds_limit=overview.lacks_room(root, offer, old.spec.give) or None
+        )
     new = with_context(old.with_request(offer, now, found), context)
     return earlier.with_record(new, old, now), found
 

@@ -14,6 +14,7 @@ from fedoperator.api.consent import (
     ConsentSpec,
     ConsentStatus,
     NetworkReport,
+    RequestContext,
     SiteSettings,
 )
 from fedoperator.common.errors import UsageError
@@ -47,7 +48,11 @@ from fedtrain.contract import ParticipantTask, Role, strategy_info
 @dataclass(frozen=True, slots=True)
 class ClusterConsentStore:
     """Creates a FederatedConsent for each participant, and writes its status.
-    `explain_wait` is the method of the `JobRunner`."""
+
+    Args:
+        explain_wait: The method of the `JobRunner`.
+        awaits_roster: Whether the site was invited to sign, and so has to accept each roster.
+    """
 
     namespace: NamespaceCache
     folder: RunDir
@@ -55,6 +60,7 @@ class ClusterConsentStore:
     chart: ChartSettings = field(default_factory=ChartSettings)
     network: NetworkCheck | None = None
     explain_wait: Callable[[str], str | None] = lambda _: None
+    awaits_roster: bool = False
     _written: dict[str, tuple[str | None, ConsentStatus]] = field(default_factory=dict)
     _parsed: dict[str, tuple[Object, Consent | None]] = field(default_factory=dict)
     _spending: RecentAnswers[dict[str, str]] = field(default_factory=RecentAnswers)
@@ -79,12 +85,15 @@ class ClusterConsentStore:
         if version is not None and version == document["metadata"].get("resourceVersion"):
             consent = replace(consent, status=written)
         context = self.coordinator.describe(offer, consent)
+        if offer.task.roster is not None and self._has_accepted(offer.task.roster):
+            context = context.replace(site_roster=offer.task.roster)
         try:
             new, found = evaluate(
                 consent,
                 offer,
                 now,
                 context.replace(network=self.network and self.network.read()),
+                root=self.folder.root,
                 check_code=lambda: _check_image(offer.trainer.image),
                 check_site=lambda: self._check_readiness(offer, document, consent.spec),
             )
@@ -175,6 +184,8 @@ class ClusterConsentStore:
                 "`fedtrain consent --identity`"
             )
             yield blockers.build(Reason.SETTING_NEEDED, message)
+        if self.awaits_roster and task.roster is not None and not self._has_accepted(task.roster):
+            yield blockers.ROSTER_NOT_ACCEPTED
         if task.roster is None and give.identity is not None:
             message = (
                 "the training has no roster, but the consent names an identity; add "
@@ -188,6 +199,17 @@ class ClusterConsentStore:
             yield blockers.build(
                 Reason.SETTING_NEEDED, f"the task needs a scratch volume; {remedy}"
             )
+
+    def _has_accepted(self, roster: str) -> bool:
+        """The agent may not read the Secret with the roster, so it relies on the consents."""
+        for consent in filter(None, self.read_all().values()):
+            allow, context = consent.spec.allow, consent.status.context or RequestContext()
+            if roster in (consent.spec.accepted_roster, context.site_roster):
+                return True
+            is_older = consent.status.asked is not None and not context.can_keep_request
+            if is_older and allow is not None and allow.roster == roster:
+                return True  # an agent before 0.5.0 has already run it, or would have
+        return False
 
     def _create(self, name: str) -> None:
         metadata = {"name": name, "namespace": self.namespace.name}

@@ -58,6 +58,7 @@ class Coordinator:
             can_set_person=True,
             can_set_live_loss=True,
             can_set_encoding=True,
+            can_keep_request=True,
         )
 
 

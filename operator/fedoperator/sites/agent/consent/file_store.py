@@ -9,11 +9,13 @@ import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 
 from fedoperator.api.consent import (
     NO_ROSTER,
     Blocker,
     CheckRequest,
+    ConsentSpec,
     Permissions,
     RequestContext,
     SiteSettings,
@@ -32,6 +34,7 @@ from fedoperator.sites.agent.consent.base import (
     evaluate,
 )
 from fedoperator.sites.agent.consent.context import Coordinator
+from fedoperator.sites.records import other_limits
 from fedoperator.sites.records.consent import (
     blockers,
     comparison,
@@ -39,6 +42,7 @@ from fedoperator.sites.records.consent import (
     person,
     prompt,
     request_text,
+    shown_request,
     specs,
     yaml_file,
 )
@@ -79,6 +83,7 @@ class FileConsentStore(ConsentFolder):
     coordinator: Coordinator = field(default_factory=Coordinator)
     _unwritable: set[str] = field(default_factory=set)
     _declined: dict[str, Permissions] = field(default_factory=dict)
+    _explained: set[str] = field(default_factory=set)
 
     def check(self, offer: Offer, now: datetime, *, is_newest: bool = True) -> ConsentDecision:
         if self.identity is not None and (accepted := self.identity.refresh(self.log)):
@@ -105,6 +110,7 @@ class FileConsentStore(ConsentFolder):
                 offer,
                 now,
                 self._describe_context(offer, old),
+                root=self.folder.parent,
                 check_code=lambda: self._check_scripts(old.spec.allow, give),
                 check_site=lambda: self.check_site(offer, give),
             )
@@ -169,7 +175,13 @@ class FileConsentStore(ConsentFolder):
 
         try:
             agreed = prompt.ask(
-                consent, spec, self.site, has_changed, flags=self.flags, comparison=compared
+                consent,
+                spec,
+                self.site,
+                has_changed,
+                flags=self.flags,
+                list_other_limits=partial(other_limits.describe, self.folder.parent, consent),
+                comparison=compared,
             )
             latest = yaml_file.load(self._path(name)).consent
             if not latest.has_answer_of(consent):
@@ -227,6 +239,7 @@ class FileConsentStore(ConsentFolder):
         spec = specs.allow_spec(consent, until).replace(give=consent.spec.give)
         if spec.allow is not None and specs.has_stale_person(consent.spec, spec.allow):
             raise UsageError(f"{name} asks for another recipe; say again who counts as one person")
+        self._require_no_owner(consent, spec)
         if self.scripts is not None and spec.allow is not None:
             # The status may be older than a change, and a running task would then be stopped.
             found = self.scripts.scan(spec.allow, spec.give)
@@ -240,6 +253,22 @@ class FileConsentStore(ConsentFolder):
             remedy = f"correct it with `fedtrain consent {name} {self.flags}`"
             what = person.describe(guess, spec.allow)
             self.log(f"{name}: the coordinator guesses that {what}; {remedy}")
+
+    def _require_no_owner(self, consent: Consent, spec: ConsentSpec) -> None:
+        """Raise UsageError if --yes cannot answer, and tell the owner why, once."""
+        reasons = other_limits.describe(self.folder.parent, consent, spec)
+        if restore := (consent.status.context or RequestContext()).restore:
+            is_revived = any(one.reason == Reason.RESTORED for one in consent.status.blockers)
+            answers = (one.spec.shown for one in self.read_all().values() if one)
+            if is_revived or not any(shown and shown.restore == restore for shown in answers):
+                reasons.append(shown_request.RESTORE_WARNING)
+        if not reasons:
+            return
+        message = f"--yes does not answer {consent.name}. {' '.join(reasons)}"
+        if message not in self._explained:
+            self._explained.add(message)
+            self.log(message)
+        raise UsageError(message)
 
     def update_status(self, name: str, **fields: object) -> None:
         yaml_file.update(self._path(name), status=self.read(name).status.replace(**fields))

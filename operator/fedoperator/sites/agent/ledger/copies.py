@@ -15,6 +15,7 @@ from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.ledger import (
+    account_turns,
     charges,
     migration,
     old_failures,
@@ -23,7 +24,7 @@ from fedoperator.sites.agent.ledger import (
     turns,
 )
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
-from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records import account, nofollow, storage
 from fedoperator.sites.records.ledger import old_noise
 from fedoperator.sites.records.ledger.location import COPIES_FOLDER, Location
 from fedtrain.contract import Role, encode_task
@@ -112,26 +113,52 @@ class LedgerCopies:
         if not offer.task.role.traits.reads_people:
             return None
         try:
-            if (earlier := self._load().get(offer.id)) is not None:
-                if not self._has_ended(earlier, None):
-                    return _wait_for(earlier)
-                self._settle(earlier, None)
-            migration.take_over_changes(self._root)
             record = _build_record(offer, locate(self._root, offer, given))
-            if isinstance(running := self._take_turn(record), Problem):
-                return running
-            if record.key is not None:
-                old_failures.replace_estimates(record.locate(self._root), record, running)
-            self._remove_uncharged(offer, record)
-            if not storage.has_output(self._folder, offer):
-                known = ledger.read(record.locate(self._root).folder)
-                record = record.replace(earlier_runs=record.count_updates(known))
-            self._load()[offer.id] = self._write_copy(offer, record, running)
-            self._refused.pop(offer.id, None)
+            if not (record.has_budget and account.is_membership(self._root)):
+                return self._hand_out(offer, record)
+            with account.lock(self._root.parent):
+                return self._wait_for_memberships() or self._hand_out(offer, record)
         except LedgerError as error:
             return Problem(reason="LedgerDamaged", message=str(error))
         except OSError as error:
             return Problem(reason=SITE_DISK_FAILED, message=f"the privacy ledger: {error}")
+
+    def _wait_for_memberships(self) -> Problem | None:
+        """Why a task must wait for another membership. If not, the ledger has all their charges."""
+        ahead = account_turns.find_earlier(self._root)
+        for other in account.list_sharing(self._root)[1:]:
+            if not (records := account_turns.list_spending(other)):
+                continue
+            if (folder := RunDir(other)).is_locked:
+                ahead = other.name
+                break
+            # The records stay open, so that their own agent still logs and reports these tasks.
+            outcomes = account_turns.end_processes(folder)
+            copies = LedgerCopies(folder, self._on_ended, self._log)
+            for record in records:
+                copies._charge(record, outcomes.get(record.id))
+        if ahead is not None:
+            message = f"it follows a task of {ahead}, which spends from the same privacy limit"
+            return Problem(reason=QUEUED, message=message)
+        account_turns.return_ticket(self._root)
+        return None
+
+    def _hand_out(self, offer: Offer, record: TaskRecord) -> Problem | None:
+        if (earlier := self._load().get(offer.id)) is not None:
+            if not self._has_ended(earlier, None):
+                return _wait_for(earlier)
+            self._settle(earlier, None)
+        migration.take_over_changes(self._root)
+        if isinstance(running := self._take_turn(record), Problem):
+            return running
+        if record.key is not None:
+            old_failures.replace_estimates(record.locate(self._root), record, running)
+        self._remove_uncharged(offer, record)
+        if not storage.has_output(self._folder, offer):
+            known = ledger.read(record.locate(self._root).folder)
+            record = record.replace(earlier_runs=record.count_updates(known))
+        self._load()[offer.id] = self._write_copy(offer, record, running)
+        self._refused.pop(offer.id, None)
         return None
 
     def _load(self) -> dict[str, TaskRecord]:
@@ -218,7 +245,8 @@ class LedgerCopies:
         files.sync_directory(self._root / COPIES_FOLDER)
         return record
 
-    def _settle(self, record: TaskRecord, workload: WorkloadStatus | None) -> None:
+    def _charge(self, record: TaskRecord, workload: WorkloadStatus | None) -> Problem | None:
+        """Add what a task has spent to the ledger, and return why its result must not leave."""
         part, refusal = record.locate(self._root), None
         try:
             found = self._add_old_line(record, self._read_copy(record))
@@ -248,6 +276,10 @@ class LedgerCopies:
                 refusal = refusal or spent
             if is_cut and not is_charged:
                 refusal = _charge_cut(part, record, refusal)
+        return refusal
+
+    def _settle(self, record: TaskRecord, workload: WorkloadStatus | None) -> None:
+        refusal = self._charge(record, workload)
         self._on_ended(record, workload)
         if refusal is None or record.key is None:
             task_records.remove(self._root, record.id)

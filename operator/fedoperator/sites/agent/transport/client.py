@@ -19,6 +19,7 @@ import urllib3
 
 from fedoperator.protocol import chunks, keys, notices
 from fedoperator.protocol.chunks import Chunk
+from fedoperator.protocol.listing import TOKENS_HEADER
 from fedoperator.rounds.observed import Problem
 from fedoperator.sites.agent.transport import chunk_sizing, connection, connection_errors
 from fedoperator.sites.agent.transport.errors import (
@@ -64,7 +65,8 @@ class GatewayClient:
             "Authorization": keys.authorization_header(site, key),
             "Fedtrain-Agent": contract.VERSION,
             keys.AGENT_HEADER: _AGENT_ID,
-            notices.FEATURES_HEADER: notices.RESULTS_FEATURE,
+            notices.FEATURES_HEADER: f"{notices.RESULTS_FEATURE},{notices.READINESS_FEATURE}",
+            TOKENS_HEADER: "",
             "User-Agent": f"fedtrain/{contract.VERSION}",
         }
         self.pacer = Pacer(limit=MAX_POLL_DELAY)
@@ -84,6 +86,10 @@ class GatewayClient:
     def use_key(self, key: str) -> None:
         """Send another key with later requests, including those of forks."""
         self._headers["Authorization"] = keys.authorization_header(self.site, key)
+
+    def use_tokens(self, tokens: Sequence[str]) -> None:
+        """Send these tokens with later requests, including those of forks."""
+        self._headers[TOKENS_HEADER] = " ".join(tokens)
 
     def request(self, method: str, *path: str, **options: Any) -> Any:
         """Make a request like `start_request`, and wait for its result."""

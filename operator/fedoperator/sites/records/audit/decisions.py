@@ -9,16 +9,20 @@ from fedoperator.api.consent import ConsentSpec, SiteSettings
 from fedoperator.common.formatting import pluralize
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.audit.log import Entry
+from fedoperator.sites.records.consent import shown_request
+from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.recipe_command import find_person
 
 GIVEN, CHANGED = "consent given", "consent changed"
 WITHDRAWN, REFUSED = "consent withdrawn", "consent refused"
 EVENTS = frozenset({GIVEN, CHANGED, WITHDRAWN, REFUSED})
 
+JOINED, ROSTER, RESTORED = "site joined", "roster accepted", "restore noticed"
+
 DELETED, INVALID = "the consent was deleted or emptied", "the consent is invalid"
 """Reasons why a consent no longer has an answer."""
 
-_PARTS = ("allow", "give", "leaves")
+_PARTS = ("allow", "give", "leaves", "shown")
 
 
 def name_consent(entry: Entry) -> str:
@@ -65,6 +69,31 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
     return [{"training": training, "participant": participant, **one} for one in changes]
 
 
+def add_request(entry: Entry, consent: Consent) -> Entry:
+    """An answer with the request as it was shown. An editor has shown the consent's status."""
+    if entry["event"] not in (GIVEN, REFUSED):
+        return entry
+    shown, asked = shown_request.find(consent.spec), consent.status.asked
+    if asked is not None and asked.training == entry["uid"]:
+        shown = shown or shown_request.copy_context(consent)
+        if entry["event"] == REFUSED:
+            entry = entry | {"asked": asked.to_dict()}
+    return entry | {"shown": shown and shown.to_dict()}
+
+
+def describe_roster(consent: Consent) -> Entry | None:
+    """The entry for the roster of the consent's request, if the site has accepted it."""
+    asked, context = consent.status.asked, consent.status.context
+    if asked is None or context is None or not asked.roster or asked.roster != context.site_roster:
+        return None
+    return {
+        "event": ROSTER,
+        "fingerprint": asked.roster,
+        "members": context.members,
+        "holders": context.key_holders,
+    }
+
+
 def _describe_person(spec: ConsentSpec) -> Entry:
     """Who counts as one person for a recipe, also if only the allowed arguments say so."""
     if (person := find_person(spec)) is None:
@@ -94,6 +123,8 @@ def _hide_variables(terms: Mapping[str, Any]) -> dict[str, Any]:
 
 def _list_changed_fields(old: Entry, new: Entry) -> Iterator[str]:
     for part in _PARTS:
+        if part == "shown" and part not in new:
+            continue  # the log has it from the status
         before, after = (one[part] if isinstance(one.get(part), dict) else {} for one in (old, new))
         for name in sorted(before.keys() | after.keys()):
             if before.get(name) != after.get(name):

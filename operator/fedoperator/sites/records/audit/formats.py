@@ -27,7 +27,7 @@ SHEET_HEADS = (
 
 _LEFT_OUT_OF_TABLE = frozenset(
     {*CSV_HEADS, "allow", "give", "leaves", "scripts", "command", "model", "attempt", "receipt"}
-    | {"files", "steps", "parameters", "budget", "protection", "holders"}
+    | {"files", "steps", "parameters", "budget", "protection", "holders", "shown", "asked"}
 )
 _DIGEST_DIGITS = 12
 _DETAILS_LIMIT = 200
@@ -94,6 +94,7 @@ def _list_details(entry: Entry) -> Iterator[str]:
         is_spent = entry["event"] == uploads.EVENT and 0 <= epsilon < 1e9
         epsilon = format_epsilon(epsilon, 3) if is_spent else f"{epsilon:.15g}"
     shown = {"epsilon": epsilon, "data": data, "until": until and str(until)[:10]}
+    shown["purpose"] = _look_up(entry, "shown", "purpose")
     shown |= {name: value for name, value in entry.items() if name not in _LEFT_OUT_OF_TABLE}
     metrics = entry.get("metrics")
     for name, value in (*shown.items(), *(metrics.items() if isinstance(metrics, dict) else ())):

@@ -50,7 +50,7 @@ def describe_protection(update: Entry) -> str:
 def is_warning(entry: Entry) -> bool:
     """Whether the entry lifts a protection, or shows that the log was changed."""
     accepts_old_noise = entry["event"] == ledger_changes.OLD_NOISE and _accepts(entry)
-    events = ledger_changes.EXEMPTED, ledger_changes.OTHER_PEOPLE, log.MISMATCH
+    events = ledger_changes.EXEMPTED, ledger_changes.OTHER_PEOPLE, log.MISMATCH, decisions.RESTORED
     return accepts_old_noise or entry["event"] in events
 
 
@@ -105,10 +105,24 @@ def _describe_consent(entry: Entry) -> str:
         terms = f"with at most epsilon {_quote_limit(budget.get('epsilon'))} for each person"
     loss = _LIVE_LOSS if entry.get("liveLoss") is True else ""
     if entry["event"] == decisions.GIVEN:
-        return f"You allowed the training{until}, {terms}.{loss}{_describe_replaced(entry)}"
+        allowed = f"You allowed the training{until}, {terms}.{loss}"
+        return allowed + _describe_replaced(entry) + _describe_shown(entry)
     changed = entry["changed"] if isinstance(entry.get("changed"), list) else []
     names = join_first([_quote(str(name).rpartition(".")[2]) for name in changed], 8)
-    return f"You changed your consent ({names}). It now allows the training{until}, {terms}.{loss}"
+    now = f"It now allows the training{until}, {terms}.{loss}"
+    return f"You changed your consent ({names}). {now}{_describe_shown(entry)}"
+
+
+def _describe_shown(entry: Entry) -> str:
+    shown = entry["shown"] if isinstance(entry.get("shown"), dict) else {}
+    names = (name for name in ("purpose", "contact") if shown.get(name))
+    return "".join(f" The stated {name} was “{_quote(shown[name])}”." for name in names)
+
+
+def _describe_roster(entry: Entry) -> str:
+    members = entry["members"] if isinstance(entry.get("members"), list) else []
+    names = f", with {join_first([_quote(name) for name in members], 12)}" if members else ""
+    return f"You accepted the list of members (roster) {_quote(entry.get('fingerprint'))}{names}."
 
 
 def _describe_replaced(entry: Entry) -> str:
@@ -192,6 +206,14 @@ _SENTENCES: Mapping[str, Callable[[Entry], str]] = {
     "local training failed": _describe_failure,
     "model received": lambda entry: (
         f"Received the final model ({format_bytes(read_count(entry, 'bytes'))})."
+    ),
+    decisions.JOINED: lambda entry: (
+        f"Your site is a member at {_quote(entry.get('gateway'))}, as {_quote(entry.get('site'))}."
+    ),
+    decisions.ROSTER: _describe_roster,
+    decisions.RESTORED: lambda _: (
+        "The gateway had heard of something that this log lacks, as after a restore from a backup. "
+        "All work waits until you answer again."
     ),
     decisions.GIVEN: _describe_consent,
     decisions.CHANGED: _describe_consent,

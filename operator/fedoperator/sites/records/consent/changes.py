@@ -14,6 +14,7 @@ from fedoperator.sites.records.consent import (
     protection_changes,
     request_text,
     script_changes,
+    shown_request,
 )
 from fedoperator.sites.records.consent.change import Change as Change
 from fedoperator.sites.records.consent.change import Changes as Changes
@@ -48,6 +49,7 @@ def compare(
         *protection_changes.compare_budgets(old, new),
         *protection_changes.compare_rosters(old.roster, new.roster, *holders),
         *(() if out is None else script_changes.compare(old.scripts, new.scripts, folder, out)),
+        *_compare_introductions(last.spec, context),
         *_compare_commands(old, new),
         *_compare_variables(old, new),
         *_compare_base_models(old.base, new.base),
@@ -63,6 +65,11 @@ def compare(
         f"{start}{what} since your last consent ({which}){':' if items else '.'}"
     )
     return Changes(since=last.name, headline=headline, items=items)
+
+
+def _compare_introductions(last: ConsentSpec, context: RequestContext) -> Iterator[Change]:
+    for name, old, new in shown_request.list_changes(shown_request.find(last), context):
+        yield Change(name.capitalize(), f"The {name} is now {quote(new)}; it was {quote(old)}.")
 
 
 def _compare_commands(old: Permissions, new: Permissions) -> Iterator[Change]:

@@ -18,6 +18,7 @@ from fedoperator.sites.records.consent import (
     person,
     request_text,
     roster_check,
+    shown_request,
 )
 from fedoperator.sites.records.consent.comparison import (
     WARNING,
@@ -32,6 +33,7 @@ from fedtrain.contract import DATA_ENV
 T = TypeVar("T")
 
 _PROMPT = "Allow? [y/N] "
+_SEPARATE = "separate"
 _POLL_INTERVAL = 0.2  # seconds between checks for an answer given elsewhere
 _LONG_REQUEST = 45  # lines, beyond which the top of a request has probably left the screen
 
@@ -66,6 +68,7 @@ def ask(
     *,
     flags: str = "",
     on_cluster: bool = False,
+    list_other_limits: Callable[[ConsentSpec], list[str]] = lambda _: [],
     asks_person: bool = True,
     comparison: Comparison | None = None,
 ) -> ConsentSpec | None:
@@ -74,6 +77,7 @@ def ask(
 
     Args:
         flags: The options that select this site in a command, such as `--out runs/site`.
+        list_other_limits: Describes the limits of other sites that an answer would escape.
         asks_person: Whether a terminal's user is also asked who counts as one person. A piped
             answer accepts what the request shows.
 
@@ -89,6 +93,9 @@ def ask(
         return _parse_answer(answer, consent, spec, on_cluster)
 
     agreed = _ask_until_valid(lines, _PROMPT, parse_consent, has_changed)
+    escaped = list_other_limits(agreed) if agreed else []
+    if escaped and not _confirm_separate(escaped, has_changed):
+        return None
     if not (agreed and asks_person and person.needs_answer(agreed) and sys.stdin.isatty()):
         return agreed
 
@@ -97,6 +104,15 @@ def ask(
 
     lines = person.format_question(agreed)
     return _ask_until_valid(lines, person.PROMPT, parse_person, has_changed)
+
+
+def _confirm_separate(escaped: list[str], has_changed: Callable[[], bool] | None) -> bool:
+    """A second "y" is not enough, because `yes` or a habit would give it."""
+    lines = ["", *layout.format_rows((WARNING, text) for text in escaped), ""]
+    question = f"To allow it all the same, type `{_SEPARATE}`; anything else refuses it: "
+    return _ask_until_valid(
+        lines, question, lambda answer: answer.strip() == _SEPARATE, has_changed
+    )
 
 
 def confirm(lines: list[str], question: str) -> bool:
@@ -190,6 +206,7 @@ def format_request(
     reminders = list(list_reminders(comparison))
     if mismatch := roster_check.describe_mismatch(consent):
         reminders.append((WARNING, mismatch))
+    reminders += ((WARNING, text) for text in shown_request.list_warnings(consent))
     if reminders:
         lines += ["", *layout.format_rows(reminders)]
     command = f"fedtrain site check {consent.name} {flags}".rstrip()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec, Permissions, RequestContext, SiteSettings
 from fedoperator.common.errors import OptionError, UsageError
-from fedoperator.sites.records.consent import script_digests
+from fedoperator.sites.records.consent import script_digests, shown_request
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand, keep_fitting
 from fedtrain.contract import DATA_ENV
@@ -21,13 +21,16 @@ def allow_spec(consent: Consent, until: datetime) -> ConsentSpec:
     allow = _last_request(consent).model_copy(update={"until": until.replace(microsecond=0)})
     if _may_report_counts(allow, consent.status.context or RequestContext()):
         allow = allow.model_copy(update={"counts": True})
-    return consent.spec.replace(allow=allow, refuse=None, give=carry_over(consent.spec, allow))
+    give, shown = carry_over(consent.spec, allow), shown_request.keep(consent)
+    return consent.spec.replace(allow=allow, refuse=None, give=give, shown=shown)
 
 
 def allows_last_request(consent: Consent) -> bool:
     """Whether the spec is what `allow_spec` makes of the request in the status."""
     allow, asked = consent.spec.allow, consent.status.asked
     if allow is None or asked is None:
+        return False
+    if shown_request.check(consent.spec, consent.status.context or RequestContext()):
         return False
     return allow.replace(until=None, counts=None).to_dict() == asked.to_dict()
 
@@ -73,7 +76,9 @@ def with_live_loss(consent: Consent, spec: ConsentSpec, is_allowed: bool) -> Con
 def refuse_spec(consent: Consent) -> ConsentSpec:
     """A spec that refuses the whole training of the last request."""
     refuse = _last_request(consent).training
-    return consent.spec.model_copy(update={"allow": None, "refuse": refuse, "check": None})
+    return consent.spec.replace(
+        allow=None, refuse=refuse, check=None, shown=shown_request.keep(consent)
+    )
 
 
 def decline_spec(consent: Consent) -> ConsentSpec:

@@ -4,6 +4,9 @@
     ledger-copies/TASK/NAME/    its copy for one task, which is all that a pod mounts
     scratch/, ledgers/NAME/     where versions before 0.3.0 kept the default and the named ledgers
 
+A membership of the account has its ledgers beside its folder, in `privacy-ledgers/NAME/ID.member/`.
+The limit in `privacy-ledgers/NAME/` then applies to all memberships together.
+
 Owners still name a ledger by its old folder, which holds it until an agent has migrated the site.
 """
 
@@ -13,6 +16,8 @@ from pathlib import Path
 
 from fedoperator.api.base import NAME_PATTERN
 from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.sites.records import account
+from fedtrain.privacy.ledger import MEMBER_SUFFIX
 
 FOLDER = "privacy-ledgers"
 COPIES_FOLDER = "ledger-copies"
@@ -30,9 +35,18 @@ class Location:
     @property
     def folder(self) -> Path:
         """Where the entries are now."""
+        if account.is_membership(self.root):
+            return self.shared_folder / f"{self.root.resolve().name}{MEMBER_SUFFIX}" / self.part
         if is_migrated(self.root):
             return self.root / FOLDER / self.name / self.part
         return self.old_folder
+
+    @property
+    def shared_folder(self) -> Path:
+        """Where the limit for the whole ledger is."""
+        if account.is_membership(self.root):
+            return _find_parent(self.root) / self.name
+        return self.whole.folder
 
     @property
     def old_folder(self) -> Path:
@@ -46,12 +60,16 @@ class Location:
 
 
 def is_migrated(root: Path) -> bool:
-    return (root / FOLDER).is_dir()
+    return (root / FOLDER).is_dir() or account.is_membership(root)
+
+
+def _find_parent(root: Path) -> Path:
+    return (root.resolve().parent if account.is_membership(root) else root) / FOLDER
 
 
 def list_ledgers(root: Path, *, old: bool = False) -> list[Location]:
     """The site's ledgers, the default one first; with `old`, those in the old folders."""
-    parent = root / (FOLDER if is_migrated(root) and not old else _OLD_NAMED_FOLDER)
+    parent = _find_parent(root) if is_migrated(root) and not old else root / _OLD_NAMED_FOLDER
     named = {path.name for path in parent.glob("*/")} - {DEFAULT_LEDGER}
     return [Location(root, name) for name in (DEFAULT_LEDGER, *sorted(named))]
 
@@ -69,6 +87,9 @@ def parse(folder: Path) -> Location | None:
                 candidates.append(Location(parent.parent, name, part))
             if parent.parent.name == COPIES_FOLDER:
                 candidates.append(Location(parent.parent.parent, name, part))
+        if name.endswith(MEMBER_SUFFIX) and parent.parent.name == FOLDER:
+            root = parent.parent.parent / name.removesuffix(MEMBER_SUFFIX)
+            candidates.append(Location(root, parent.name, part))
         for found in candidates:
             if all((found.root / one).is_dir() for one in ("children", "exchange", "sent")):
                 return found

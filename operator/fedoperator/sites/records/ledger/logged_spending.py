@@ -3,11 +3,12 @@
 import copy
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fedoperator.api.consent import DEFAULT_LEDGER
 from fedoperator.common.formatting import join_first
+from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import decisions, ledger_changes, log, uploads
 from fedoperator.sites.records.ledger import location
 from fedoperator.sites.records.ledger.location import Location
@@ -95,7 +96,7 @@ class _Logged:
             self.sent[name, uid, participant] = training, part
 
 
-_last_read = [_Logged()]
+_last_read: dict[Path, _Logged] = {}
 """The agent asks at every poll, so only new entries are read. A mark identifies the log too."""
 
 
@@ -104,6 +105,15 @@ def find_losses(root: Path, ledgers: Mapping[str, Ledger] | None = None) -> dict
 
     ledgers: all of the site's. Only the agent can pass them, since it sends nothing in between.
     """
+    losses = _find_own_losses(root, ledgers)
+    for other in account.list_sharing(root)[1:]:
+        for name, loss in _find_own_losses(other, None).items():
+            # Only that membership can charge its training, with the command in the remedy.
+            losses.setdefault(name, replace(loss, first=None))
+    return losses
+
+
+def _find_own_losses(root: Path, ledgers: Mapping[str, Ledger] | None) -> dict[str, Loss]:
     logged = _read_log(root)
     names = sorted(logged.limits.keys() | {name for name, _, _ in logged.sent})
     if ledgers is None:
@@ -150,7 +160,7 @@ def _compare(logged: _Logged, name: str, known: Ledger, parts: Sequence[Ledger])
 
 
 def _read_log(root: Path) -> _Logged:
-    logged = _last_read[0]
+    logged = _last_read.get(root) or _Logged()
     if logged.mark != log.START and log.has_entry(root, mark := logged.mark):
         if new := list(itertools.takewhile(lambda one: one[0] != mark, log.read_backwards(root))):
             logged = copy.deepcopy(logged)  # another thread may be reading it
@@ -163,5 +173,5 @@ def _read_log(root: Path) -> _Logged:
             if (entry := log.parse(line)) is not None:
                 logged.add(entry)
                 logged.mark = log.Mark(entry["number"], log.hash_line(line))
-    _last_read[0] = logged
+    _last_read[root] = logged
     return logged

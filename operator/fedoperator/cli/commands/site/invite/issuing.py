@@ -128,9 +128,9 @@ def _describe_next(
     if not invitations:
         return
     yield f"\nSend each owner their line, privately. It works once, until {end:%Y-%m-%d %H:%M} UTC."
-    scripts = "" if spec.get("recipe") else " --scripts scripts"
+    # The line has no --out, which would let the coordinator choose where the owner's limit is.
+    flags = "--resident 10m --ui" if spec.get("recipe") else "--scripts scripts --resident 10m --ui"
     for one in invitations:
-        flags = f"--out {one.name}{scripts} --resident 10m --ui"
         yield f"\n{one.name}:\n  fedtrain site run {flags} --join {one.to_text()}"
     yield "\nA site on Kubernetes passes the last word to `fedtrain site join -n NAMESPACE`."
     port = parse_address(invitations[0].url).port or 443
