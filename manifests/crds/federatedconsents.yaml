@@ -2386,6 +2386,10 @@ spec:
                     maxItems: 32
                     type: array
                     x-kubernetes-list-type: atomic
+                  hasUnknownLabels:
+                    type: boolean
+                    description: Whether the data has labels that the recipe does not know, if the
+                      recipe has said.
                   details:
                     maxLength: 8192
                     type: string

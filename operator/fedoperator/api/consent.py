@@ -593,6 +593,9 @@ class CheckReport(StatusModel):
     findings: Annotated[list[MessageText], Field(max_length=32)] = []
     """What the trial has measured, one line for each topic."""
 
+    has_unknown_labels: bool | None = None
+    """Whether the data has labels that the recipe does not know, if the recipe has said."""
+
     details: Text | None = None
     """File in the agent's folder with what may quote data, such as an example record."""
 

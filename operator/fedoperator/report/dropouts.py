@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.rounds import quarantine
+from fedoperator.rounds import last_failure, quarantine
 
 MAX_ROWS = 300
 """Maximum number of rows in the report's table of failures."""
@@ -50,7 +50,8 @@ def _round_dropouts(record: FederatedRound) -> Iterator[Dropout]:
             message = p.message or p.last_failure
             yield Dropout(name=p.name, kind=what, reason=reason, message=message, rounds=number)
         elif p.last_failure or p.failures:
-            reason, message = _split_failure(p.last_failure)
+            failure = last_failure.parse(p.last_failure)
+            reason, message = failure.reason or "Failed", failure.message
             yield Dropout(
                 name=p.name, kind="retried", reason=reason, message=message, rounds=number
             )
@@ -59,9 +60,3 @@ def _round_dropouts(record: FederatedRound) -> Iterator[Dropout]:
         yield Dropout(
             name=name, kind="quarantined", reason="Quarantined", message=message, rounds=number
         )
-
-
-def _split_failure(failure: str) -> tuple[str, str]:
-    """Split a failure like `NoSubmit: the script ended` into its reason and its message."""
-    reason, colon, message = failure.partition(": ")
-    return (reason, message) if colon and reason.isalnum() else ("Failed", failure)

@@ -14,6 +14,7 @@ from fedoperator.api.round import RoundStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import outages, retry
 from fedoperator.rounds.context import Context
+from fedoperator.rounds.last_failure import LastFailure
 from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, STARTUP_GRACE, UPLOADING, Problem
 from fedoperator.rounds.plan import Event
 from fedtrain.contract import Role
@@ -63,11 +64,10 @@ def hand_over(context: Context, task: TaskStatus) -> TaskStatus:
         is_over = ends_at is not None and context.now >= ends_at
     if not is_over:
         return task
-    cause = f"{task.reason}: {task.message}" if task.reason else "it has not started in time"
+    message = task.message if task.reason else "it has not started in time"
+    cause = LastFailure(participant=task.name, reason=task.reason, message=message)
     following = names[(names.index(task.name) + 1) % len(names)]
-    return retry.next_attempt(task).replace(
-        name=following, last_failure=f"{task.name}: {cause}"[:2048]
-    )
+    return retry.next_attempt(task).replace(name=following, last_failure=cause.to_text())
 
 
 def turn_ends_at(context: Context, task: TaskStatus) -> datetime | None:

@@ -6,6 +6,7 @@ from typing import TypeVar
 from fedoperator.api.base import truncate_time
 from fedoperator.api.round import RoundStatus, TaskStatus
 from fedoperator.common.backoff import delay
+from fedoperator.rounds.last_failure import LastFailure
 from fedoperator.rounds.observed import NODE_PRESSURE, Failure, Problem
 from fedtrain.contract import Role
 
@@ -48,7 +49,7 @@ def record_failure(
         problem.message,
         failures=failures,
         failure=failure.value,
-        last_failure=f"{problem.reason}: {problem.message}"[:2048],
+        last_failure=LastFailure(reason=problem.reason, message=problem.message).to_text(),
         not_before=None if final else truncate_time(now + wait),
     )
 

@@ -28,6 +28,7 @@ from fedoperator.rounds import (
     exchange_setup,
     guarantee_status,
     initial_model,
+    last_failure,
     model_fetch,
     personalization,
     privacy_budget,
@@ -449,16 +450,17 @@ def _recall_failure(training: Training, role: Role, task: TaskStatus) -> TaskSta
     """A repeated task as it last failed, so that a blocked training stays so until it succeeds."""
     if training.status.phase != "Blocked" or not _is_repeated(role, task):
         return task
-    name, cause = task.name, task.last_failure
+    failure = last_failure.parse(task.last_failure)
     if role is Role.INIT and initial_model.takes_turns(training.spec):
         if task.attempt <= len(training.spec.participants):  # this one has not been asked before
             return task
-        if (parts := cause.partition(": "))[0] in training.spec.by_name:
-            name, _, cause = parts
-    reason, has_reason, message = cause.partition(": ")
-    if not has_reason or reason in _HARMLESS:
+        failure = last_failure.parse(task.last_failure, training.spec.by_name)
+    if failure.reason in _HARMLESS:
         return task
-    return task.with_state("Retrying", reason, f"{message or reason} (trying again)", name=name)
+    message = f"{failure.message or failure.reason} (trying again)"
+    return task.with_state(
+        "Retrying", failure.reason, message, name=failure.participant or task.name
+    )
 
 
 def _is_stuck(role: Role, task: TaskStatus) -> bool:

@@ -4,6 +4,7 @@ import pytest
 
 from fedoperator.api.consent import Person
 from fedoperator.sites.records.trial import findings
+from fedoperator.sites.records.trial.released_notes import convert
 from fedtrain.privacy import accounting
 
 pytestmark = pytest.mark.promise
@@ -12,7 +13,7 @@ MRN = Person(column="mrn")
 
 
 def describe(*notes: str, private: bool = True) -> dict[str, str]:
-    lines = findings.describe_records(notes, MRN, private=private)
+    lines = findings.describe_records(list(map(convert, notes)), MRN, private=private)
     return dict(line.split(": ", 1) for line in lines)
 
 
@@ -46,7 +47,9 @@ def test_it_says_if_a_released_recipe_has_not_counted_the_people() -> None:
 
 def test_a_warning_about_the_records_gets_a_row_that_does_not_quote_it() -> None:
     warning = "warning: recipe.data.files: no record of erika.jsonl has an entity"
-    (row,) = findings.describe_records([warning], None, private=False)
+    (row,) = findings.describe_records(list(map(convert, [warning])), None, private=False)
     assert row.startswith("Warning: ")
     assert "erika" not in row
-    assert not findings.describe_records([f"  {warning}"], None, private=False), "a record's text"
+    assert not findings.describe_records(
+        list(map(convert, [f"  {warning}"])), None, private=False
+    ), "a record's text"

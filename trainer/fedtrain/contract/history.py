@@ -8,6 +8,7 @@ digest of its tensors.
 
 import dataclasses
 import json
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -40,6 +41,7 @@ READING = 3
 states. Version 0.4.0 wrote 2, and earlier versions wrote none, which counts as 1."""
 
 _SCHEMA_KEY = "history_v1"
+_BUDGET = re.compile(r"at most epsilon ([-+.e\d]+) for each person, with delta ([-+.e\d]+)")
 _TEXT_LIMIT = 500
 _MALFORMED = ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError
 
@@ -72,6 +74,14 @@ def describe_budget(budget: Mapping[str, Any] | None, *, shares_noise: bool = Fa
     epsilon, delta = float(budget["epsilon"]), float(budget["delta"])
     text = f"at most epsilon {epsilon:.15g} for each person, with delta {delta:g}"
     return f"{text}; {describe_shared_noise()}" if shares_noise else text
+
+
+def parse_budget(privacy: str | None) -> tuple[float, float, bool] | None:
+    """Undo `describe_budget`, whose sentence is all that a history stores: epsilon, delta, and
+    whether the noise was shared. None if the statement names no budget."""
+    if (found := _BUDGET.match(privacy or "")) is None:
+        return None
+    return float(found[1]), float(found[2]), SHARED_NOISE_CONDITION in found.string
 
 
 def describe_shared_noise(colluders: int | None = None) -> str:

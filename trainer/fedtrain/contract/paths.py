@@ -84,6 +84,9 @@ SUM_FILE = "sum.safetensors"
 SET_FILE = "set.json"
 """File that lists the updates in a round's sealed sum."""
 
+TRIAL_FACTS_FILE = "facts.jsonl"
+"""The `DataFacts` of each line in a trial's `TRIAL_DATA_FILE`."""
+
 TRIAL_STEPS_FILE, TRIAL_END_FILE, TRIAL_DATA_FILE = "steps.json", "end.json", "data.txt"
 """Files next to a trial's output folder: rank 0's speed, how the command ended, and what a recipe
 says about the data."""

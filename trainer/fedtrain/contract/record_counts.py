@@ -44,3 +44,51 @@ class RecordCounts:
         if any(type(count) is not int or count < 0 for count in counts.values()):
             raise ValueError("the counts of records must be whole numbers from 0")
         return cls(**counts)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DataFacts:
+    """What one line of a recipe's report on the data says in numbers, for a trial's findings.
+
+    Attributes:
+        records, people: of the data to train or to test on.
+        skipped: number of records that the recipe cannot use.
+        sentences, documents: how many of them count as different people for lack of an ID.
+        unused_ids, unknown_labels, warnings: whether the line reports that, as 1 or 0.
+    """
+
+    records: int | None = None
+    people: int | None = None
+    skipped: int | None = None
+    sentences: int = 0
+    documents: int = 0
+    unused_ids: int = 0
+    unknown_labels: int = 0
+    warnings: int = 0
+
+    def to_json(self) -> str:
+        return json.dumps(dataclasses.asdict(self))
+
+    @classmethod
+    def from_json(cls, text: str) -> Self:
+        """Take only whole numbers, and ignore the facts of later versions. Raises ValueError."""
+        try:
+            given = [(one.name, json.loads(text).get(one.name)) for one in dataclasses.fields(cls)]
+        except (AttributeError, RecursionError) as error:
+            raise ValueError(f"not facts about data: {error}") from error
+        return cls(**{name: n for name, n in given if type(n) is int and 0 <= n < 2**62})
+
+
+class Note(str):
+    """A line of that report, which keeps its `facts` when it is passed on."""
+
+    facts: DataFacts
+
+    def __new__(cls, text: str, facts: DataFacts | None = None) -> Self:
+        note = super().__new__(cls, text)
+        note.facts = facts or DataFacts()
+        return note
+
+
+def find_facts(line: str) -> DataFacts:
+    return line.facts if isinstance(line, Note) else DataFacts()

@@ -10,10 +10,9 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 
-from fedtrain.contract.history import SHARED_NOISE_CONDITION, TrainingRecord
+from fedtrain.contract.history import TrainingRecord, parse_budget
 
 _SCHEMA_KEY = "spending_v1"
-_BUDGET = re.compile(r"at most epsilon ([-+.e\d]+) for each person, with delta ([-+.e\d]+)")
 _WORD = re.compile(r"[0-9a-zA-Z][-.0-9a-zA-Z]{0,252}")
 
 
@@ -69,15 +68,16 @@ def list_spending(
     Raises ValueError."""
     found = read_spending(schema_text)
     for record in history[-1:] if _SCHEMA_KEY in schema_text else history:
-        budget = _BUDGET.match(record.privacy or "")
+        budget = parse_budget(record.privacy)
         if budget and accepted and record.name and _WORD.fullmatch(record.name):
+            epsilon, delta, shares_noise = budget
             is_own = record is history[-1]
             training = PrivateTraining(
                 name=record.name,
                 uid=uid if is_own else record.digest[-32:],
-                epsilon=float(budget[1]),
-                delta=float(budget[2]),
-                shares_noise=SHARED_NOISE_CONDITION in budget.string,
+                epsilon=epsilon,
+                delta=delta,
+                shares_noise=shares_noise,
                 accepted=accepted,
                 is_inferred=not is_own,
             )

@@ -19,7 +19,9 @@ from fedtrain.contract import (
     TRIAL_DATA_FILE,
     TRIAL_END_FILE,
     TRIAL_ENV,
+    TRIAL_FACTS_FILE,
     TRIAL_STEPS_FILE,
+    find_facts,
 )
 from fedtrain.supervisor.progress import read_gpu_peak
 from fedtrain.supervisor.task_reader import read_task
@@ -65,6 +67,8 @@ def describe_data(line: str) -> None:
     if is_trial() and os.environ.get("RANK", "0") == "0":
         with _notes_file(TRIAL_DATA_FILE) as path, path.open("a", encoding="utf-8") as file:
             file.write(f"{line}\n")
+        with _notes_file(TRIAL_FACTS_FILE) as path, path.open("a", encoding="utf-8") as file:
+            file.write(f"{find_facts(line).to_json()}\n")
 
 
 def record_end(tail: str) -> None:

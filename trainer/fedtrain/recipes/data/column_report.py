@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from fedtrain.common.printable import escape_unprintable
+from fedtrain.contract import DataFacts, Note
+from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
 
@@ -107,10 +109,11 @@ class ColumnReport:
             if "patient" not in roles and PERSON_ID.fullmatch(folded)
         }
         for name in names.values():
-            yield (
-                f"warning: {name} looks like a person's ID, but is not used; if it is one, name it "
-                f"in recipe.data.columns.patient, or at a site with --person-column {name}"
+            where = f"{remedies.name_column('patient')}, or at a site with --person-column {name}"
+            text = (
+                f"warning: {name} looks like a person's ID, but is not used; if it is one, name it"
             )
+            yield Note(f"{text} {where}", DataFacts(unused_ids=1))
 
     def _list_unused(self, shape: ShapeColumns) -> str:
         if self._for_owner:
@@ -128,10 +131,9 @@ def advise_context(unused: Collection[str]) -> Iterator[str]:
     """For `Encoder.advise`: point to the columns that look like a part of the prompt or text."""
     for name in PASSAGE_NAMES:
         if name in unused:
-            yield (
-                f"warning: the model does not see column {name}; to include it, set "
-                f"recipe.data.columns.context to [{name}]"
-            )
+            setting = f"set recipe.data.columns.context to [{name}]"
+            remedy = remedies.choose(setting, init=f"add --context {name}")
+            yield f"warning: the model does not see column {name}; to include it, {remedy}"
 
 
 def _list_well_known(names: Collection[str]) -> list[str]:

@@ -12,6 +12,7 @@ from blake3 import blake3
 
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.record_types import Location
+from fedtrain.recipes.data.remedies import warn
 
 MULTILINGUAL_MODEL = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
 MAX_UNKNOWN_SHARE = 0.03
@@ -74,16 +75,18 @@ class ContentReport:
             yield f"{source}: {what}: {self._list_counts()}"
         if self._conflicts:
             records = "1 record has" if self._conflicts == 1 else f"{self._conflicts} records have"
-            yield (
-                f"warning: {source}: at least {records} the text of an earlier one with different "
+            yield warn(
+                source,
+                f"at least {records} the text of an earlier one with different "
                 f"labels, first in {self._first_conflict}; keep one version of each text, e.g. one "
-                "annotator's file"
+                "annotator's file",
             )
         if bare := [file for file, has_labels in self._has_labels.items() if not has_labels]:
             what = "an entity" if encoder.has_entities else "a label"
-            yield (
-                f"warning: {source}: no record of {join_first(bare)} has {what}; remove files that "
-                "nobody has annotated, and check recipe.data.columns and labelMap"
+            yield warn(
+                source,
+                f"no record of {join_first(bare)} has {what}; remove files that "
+                "nobody has annotated, and check recipe.data.columns and labelMap",
             )
 
     def _contradicts_earlier(self, record: Encoded) -> bool:
@@ -112,12 +115,14 @@ def describe_unknown(source: str, unknown: int, tokens: int, encoder: Encoder) -
     """The line about the `unknown` ones among the `tokens` that `ContentReport`s have counted."""
     if tokens:
         share = unknown / tokens
-        line = f"{source}: the tokenizer does not know {share:.1%} of the tokens"
+        what = f"the tokenizer does not know {share:.1%} of the tokens"
+        line = f"{source}: {what}"
         if share > MAX_UNKNOWN_SHARE:
             example = f", such as {MULTILINGUAL_MODEL}" if encoder.label_names else ""
-            line = (
-                f"warning: {line}, and the model cannot tell unknown tokens apart; use a "
-                f"model.base that knows your language{example}"
+            line = warn(
+                source,
+                f"{what}, and the model cannot tell unknown tokens apart; use a "
+                f"model.base that knows your language{example}",
             )
         yield line
 

@@ -5,9 +5,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
+from fedtrain.contract import DataFacts, Note
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.encoding import Encoded
 from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord, Unwritable
+from fedtrain.recipes.data.remedies import warn
 
 WARNING = "warning: "
 """A remark may begin with this, and its line in the log then does."""
@@ -104,18 +106,25 @@ class Counts:
         if self.windowed:
             summary += f", split {self.windowed} into {self.windows} windows"
         skipped = (f"skipped {cause}" for cause in self.list_causes(self.skipped))
-        return [summary, *skipped, *self.list_causes(self.remarks), *self._warn(max_length)]
+        return [
+            Note(summary, DataFacts(skipped=self.skipped.total())),
+            *skipped,
+            *self.list_causes(self.remarks),
+            *self._warn(max_length),
+        ]
 
     def _warn(self, max_length: int) -> Iterator[str]:
         if self.incomplete > NOTABLE_SHARE * self.used:
-            yield (
-                f"{WARNING}{self.source}: {self.incomplete} of {self.used} records lose text at "
-                f"maxLength {max_length}; raise recipe.maxLength if the model and the memory allow"
+            yield warn(
+                self.source,
+                f"{self.incomplete} of {self.used} records lose text at "
+                f"maxLength {max_length}; raise recipe.maxLength if the model and the memory allow",
             )
         if self.unwritable.total() > count_tolerated(self.read):
-            yield (
-                f"{WARNING}{self.source}: {self.unwritable.total()} of {self.read} records are "
-                f"skipped, as is {self.list_causes(self.unwritable)[0]}"
+            yield warn(
+                self.source,
+                f"{self.unwritable.total()} of {self.read} records are "
+                f"skipped, as is {self.list_causes(self.unwritable)[0]}",
             )
 
     def list_causes(self, kinds: Counter[str]) -> list[str]:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from fedtrain.contract import TEXT_ENCODINGS, normalize_encoding
+from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.code_pages import NOT_ASCII, name_code_page
 from fedtrain.recipes.data.compression import open_bytes
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, Location, unreadable_error
@@ -76,7 +77,9 @@ def choose_encoding(
     if problem and not private and (stated or not began_before_0_4):
         raise unreadable_error(location, problem)
     if problem:
-        notes.insert(0, f"warning: recipe.data.encoding: {location} is misread, because {problem}")
+        notes.insert(
+            0, remedies.warn(remedies.name_encoding(), f"{location} is misread, because {problem}")
+        )
     elif encoding == WINDOWS and not stated:
         notes.append(f"{location} is not Unicode, and is read as Windows-1252")
     return encoding
@@ -85,10 +88,8 @@ def choose_encoding(
 def describe_foreign(likely: str | None) -> str:
     """Say that a file needs the setting, with its `likely` value if that is known."""
     cause = f"probably {likely}" if likely else "neither Unicode nor Windows-1252"
-    return (
-        f"the encoding is {cause}; set recipe.data.encoding{f' to {likely}' if likely else ''} "
-        "(at a site, --encoding), or save the file as UTF-8"
-    )
+    remedy = remedies.set_encoding(likely, mentions_sites=True)
+    return f"the encoding is {cause}; {remedy}, or save the file as UTF-8"
 
 
 def guess_encoding(path: Path) -> str | None:
@@ -139,7 +140,7 @@ def _check_stated(path: Path, name: str) -> tuple[str, str | None]:
     needed = 4 if name in MULTI_BYTE else 1
     if text.count("\ufffd") > len(text) // 1000 or len(set(NOT_ASCII.findall(text))) < needed:
         return codec, None
-    remedy = "set recipe.data.encoding to utf-8, or save the file with a byte order mark"
+    remedy = f"{remedies.set_encoding('utf-8')}, or save the file with a byte order mark"
     return codec, f"the file is UTF-8, not {name}; {remedy}"
 
 

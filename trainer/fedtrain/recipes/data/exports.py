@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from typing import TypeVar
 
+from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.columns import TableRow, normalize_name
 from fedtrain.recipes.data.json_files import parse_json
 from fedtrain.recipes.data.lists import parse_list
@@ -85,7 +86,7 @@ class Exports(ABC):
         return [name for name in record if name not in self._taken and name not in _STUDIO_COLUMNS]
 
     def ask_for_name(self, cause: str) -> UnusableRecord:
-        return UnusableRecord(f"{cause}; name the right one in recipe.data.columns.{self.role}")
+        return UnusableRecord(f"{cause}; name the right one {remedies.name_column(self.role)}")
 
     def _recognize(self, record: Members) -> Callable[[Members], object] | None:
         if "annotation id" in record:

@@ -6,7 +6,7 @@ import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from fedtrain.contract import normalize_label
+from fedtrain.contract import DataFacts, Note, normalize_label
 from fedtrain.recipes.data.record_types import UnusableRecord
 
 _WHOLE_NUMBER = re.compile(r"(-?[0-9]+)\.0+")
@@ -88,7 +88,8 @@ class UnknownLabels:
         if self._words:
             shown = [f"{word!r} ({count})" for word, count in self._words.most_common(_MAX_SHOWN)]
             more = " and more" if len(self._words) > _MAX_SHOWN else ""
-            yield (
+            yield Note(
                 f"Unknown labels, with their numbers of records: {', '.join(shown)}{more}. Map "
-                "them in recipe.data.labelMap, or at a site with --map-label WORD=LABEL."
+                "them in recipe.data.labelMap, or at a site with --map-label WORD=LABEL.",
+                DataFacts(unknown_labels=1),
             )

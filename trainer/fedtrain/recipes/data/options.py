@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from fedtrain.contract import READING, normalize_encoding
 from fedtrain.errors import ContractError
+from fedtrain.recipes.data import remedies
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,7 +72,7 @@ class DataOptions:
             try:
                 normalize_encoding(self.encoding)
             except ValueError as error:
-                return f"recipe.data.encoding: {error}"
+                return f"{remedies.name_encoding()}: {error}"
         if self.private and "patient" not in self.columns and not self.one_record_per_patient:
             return (
                 "a privacy budget protects people; name the column with their ids in "

@@ -24,9 +24,11 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from fedtrain.common import atomic
 from fedtrain.common.limits import count_usable_cpus
+from fedtrain.contract import DataFacts, Note, find_facts
 from fedtrain.errors import FedtrainError, TryAgain
 from fedtrain.files.publication import sync_folder
 from fedtrain.recipes.data.compression import is_compressed
@@ -136,7 +138,7 @@ class Corpus:
 
     def list_notes(self) -> list[str]:
         ends = (json.loads((entry / _END_FILE).read_bytes()) for entry, _ in self._entries)
-        return [note for end in ends for note in end["notes"]]
+        return [note for end in ends for note in _read_notes(end)]
 
     def _count_pieces(self) -> tuple[int, int]:
         done = total = 0
@@ -221,7 +223,9 @@ def _list_pieces(entry: Path) -> list[Path] | None:
 def _note_end(entry: Path, count: int, notes: Sequence[str]) -> None:
     with _lock(entry / "end", waits=True):
         if _list_pieces(entry) is None:
-            atomic.replace_file(entry / _END_FILE, json.dumps({"pieces": count, "notes": notes}))
+            facts = [find_facts(note).to_json() for note in notes]
+            end = {"pieces": count, "notes": notes, "facts": facts}
+            atomic.replace_file(entry / _END_FILE, json.dumps(end))
 
 
 def _cut_pieces(
@@ -280,3 +284,8 @@ def _fork_helpers(work: Callable[[int, int], None], starts: Sequence[int]) -> It
             if helper.pid is not None:
                 helper.kill()
                 helper.join()
+
+
+def _read_notes(end: dict[str, Any]) -> list[str]:
+    pairs = zip(end["notes"], end["facts"], strict=True)
+    return [Note(text, DataFacts.from_json(facts)) for text, facts in pairs]

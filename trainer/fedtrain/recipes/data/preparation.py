@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 from blake3 import blake3
 
+from fedtrain.contract import DataFacts, Note
 from fedtrain.errors import DataError, FedtrainError, from_exit_code
 from fedtrain.log import log
 from fedtrain.recipes.data.cache import PiecedDataset, TokenDataset, open_entries
@@ -149,7 +150,9 @@ def _prepare(
 def _describe(purpose: str, split: Split | None) -> Iterator[str]:
     if split is not None and (people := split.count_people()) is not None:
         records = "1 record" if len(split.records) == 1 else f"{len(split.records)} records"
-        yield f"for {purpose}: {records} of {'1 person' if people == 1 else f'{people} people'}"
+        whose = "1 person" if people == 1 else f"{people} people"
+        facts = DataFacts(records=len(split.records), people=people)
+        yield Note(f"for {purpose}: {records} of {whose}", facts)
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ from fedtrain.recipes.data.content_report import describe_unknown, join_first
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.options import DataOptions
+from fedtrain.recipes.data.remedies import warn
 
 MAX_NOTES = 10
 
@@ -72,7 +73,7 @@ class Report:
         Raises DataError if too many records are unusable, after `tell_owner` has got the details.
         """
         options, total, counts = self._options, self.total, self.total.counts
-        losses = [f"{self._source}: {loss}" for loss in self._find_losses()]
+        losses = list(self._find_losses())
         quoting = total.quoting.list_causes(total.quoting.remarks)
         quotes = [*total.label_quotes, *quoting[:MAX_NOTES]]
         unknown = describe_unknown(self._source, total.unknown_tokens, total.tokens, self._encoder)
@@ -82,12 +83,12 @@ class Report:
             try:
                 counts.check()
                 if losses and not options.began_before_0_4:
-                    raise DataError("UnusableRecords", losses[0])
+                    raise DataError("UnusableRecords", f"{self._source}: {losses[0]}")
             except DataError:
                 for line in [*lines, *quotes]:
                     tell_owner(line)
                 raise
-        lines += [*(f"warning: {loss}" for loss in losses), *notes[:MAX_NOTES]]
+        lines += [*(warn(self._source, loss) for loss in losses), *notes[:MAX_NOTES]]
         if len(notes) > MAX_NOTES:
             lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
         if options.for_owner and options.counts_without_ids:

@@ -27,6 +27,7 @@ from fedtrain.recipes.data.record_types import (
     UnusableRecord,
     try_record,
 )
+from fedtrain.recipes.data.remedies import warn
 from fedtrain.recipes.data.tally import Tally
 from fedtrain.recipes.data.values import join_context, read_text
 
@@ -105,7 +106,7 @@ class TokenizePass:
         lost = contents.list_lost(unknown.guess_meanings(self._encoder.label_names))
         quotes = list(unknown.describe())
         if lost:
-            quotes.append(f"warning: {source}: only skipped records have {join_first(lost)}")
+            quotes.append(warn(source, f"only skipped records have {join_first(lost)}"))
         tally.label_lines, tally.label_quotes = list(contents.describe_labels()), quotes
         tally.label_losses = list(_find_losses(unknown, lost))
         return tally

@@ -19,7 +19,7 @@ from fedtrain import export
 from fedtrain.contract import MANIFEST_FILE
 from fedtrain.errors import DataError, FedtrainError
 from fedtrain.log import log
-from fedtrain.recipes.data import DataOptions, Encoded
+from fedtrain.recipes.data import DataOptions, Encoded, remedies
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
 from fedtrain.recipes.data.counts import Counts
@@ -37,15 +37,6 @@ from fedtrain.recipes.training.runner import ModelRunner
 
 _PROGRESS_SECONDS = 10
 _MAX_NOTES = 10
-_FLAGS = {
-    "set recipe.data.encoding to ": "add --encoding ",
-    "set recipe.data.encoding": "add --encoding",
-    " (at a site, --encoding)": "",
-    "raise recipe.maxLength, or set shortenPrompts if the user's message is long": (
-        "shorten the prompt, or raise --max-length"
-    ),
-}
-"""The readers' remedies are for a manifest, and these are the same for the command."""
 
 
 def parse_flags(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -74,20 +65,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with (
             contextlib.redirect_stdout(sys.stderr),  # Whatever a library prints is not a row.
             tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary,
+            remedies.for_command("predict"),
         ):
             predict_file(*load_predictor(flags, Path(temporary)), flags.file, out)
     except BrokenPipeError:
         raise
     except (FedtrainError, ValueError, OSError) as error:
-        print(f"cannot predict: {_reword(str(error))}", file=sys.stderr)
+        print(f"cannot predict: {error}", file=sys.stderr)
         return 1
     return 0
-
-
-def _reword(message: str) -> str:
-    for remedy, flag in _FLAGS.items():
-        message = message.replace(remedy, flag)
-    return message
 
 
 def load_predictor(flags: argparse.Namespace, temporary: Path) -> tuple[Predictor, DataOptions]:
@@ -149,10 +135,10 @@ def predict_file(predictor: Predictor, options: DataOptions, path: Path, out: Te
                 writer.write(record, [*next(results), None])
             else:
                 where = "" if record.whole else f"{record.location}: "
-                writer.write(record, [*(None for _ in own[1:]), _reword(f"{where}{case}")])
+                writer.write(record, [*(None for _ in own[1:]), f"{where}{case}"])
         out.flush()
     for line in reader.describe(options.max_length):
-        log(_reword(line))
+        log(line)
     if not reader.counts.used:
         raise DataError("NoSamples", f"{path.name} has no usable record")
 

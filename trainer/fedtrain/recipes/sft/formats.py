@@ -4,6 +4,7 @@ The cause takes the place of the record's answer. Each record is judged on its o
 raised, because with a privacy budget no record may affect another one, or fail the task.
 """
 
+from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.columns import TableRow, normalize_name
 from fedtrain.recipes.data.exports import Members, is_from_prodigy, judge_prodigy_answer
 from fedtrain.recipes.data.json_files import ANSWER_ROLES
@@ -14,8 +15,7 @@ GEMINI = "is in Gemini's format (contents and parts); convert it to messages in 
 BEDROCK = "is in Amazon Bedrock's format; convert it to messages in OpenAI's format"
 _PAIRS = (
     "is preference data (chosen and rejected, as for DPO); to learn only the chosen answers, "
-    "add each to its conversation, or if there is a column with prompts, name that of the answers "
-    "in recipe.data.columns.completion"
+    "add each to its conversation, or if there is a column with prompts, name that of the answers"
 )
 _RATED = (
     "is preference data (as for KTO), whose column {} marks the answer as bad; remove such "
@@ -62,7 +62,7 @@ def _find_other_format(options: DataOptions, record: Members) -> str | None:
     if options.columns.keys() & {*_LEARNED_ROLES}:  # The user has said what is to be learned.
         return None
     if "chosen" in record and "rejected" in record:
-        return _PAIRS
+        return f"{_PAIRS} {remedies.name_column('completion')}"
     if isinstance(record.get("contents"), list):
         return None if record.keys() & {*_LEARNED_ROLES} else GEMINI
     return BEDROCK if str(record.get("schemaversion")).startswith("bedrock") else None

@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data import IGNORED, DataOptions, Row
+from fedtrain.recipes.data import IGNORED, DataOptions, Row, remedies
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord
 from fedtrain.recipes.sft.examples import Example
@@ -87,7 +87,10 @@ class ChatTokenizer:
         else:
             sequences, was_cut = self._encode_conversation(example)
         if not sequences and was_cut:
-            remedy = "raise recipe.maxLength, or set shortenPrompts if the user's message is long"
+            remedy = remedies.choose(
+                "raise recipe.maxLength, or set shortenPrompts if the user's message is long",
+                predict="shorten the prompt, or raise --max-length",
+            )
             raise UnusableRecord(f"the answer starts after {limit} tokens; {remedy}")
         # The first token is never predicted, so it does not count.
         if not any(len(ids[:limit]) > 1 for ids, _ in sequences):

@@ -12,7 +12,7 @@ from fedtrain.contract import splitting
 from fedtrain.recipes.data import DataOptions, files
 from fedtrain.recipes.data.decoding import describe_recognized, recognize_encoding
 from fedtrain.recipes.splitting import discovery
-from fedtrain.recipes.splitting.answer import answer_request, reword
+from fedtrain.recipes.splitting.answer import answer_request
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.folders import Splitter
 from fedtrain.recipes.token_classification import conll
@@ -41,7 +41,6 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
             notes.append(describe_recognized(Path(name), found))
     reader = discovery.find_labels(discovery.choose_reader(request, options), request)
     result = Splitter(request, reader, folder / splitting.DATA_FOLDER).split(notes)
-    result = dataclasses.replace(result, notes=list(map(reword, result.notes)))
     if not request.is_rehearsal:
         return result
     from fedtrain.identity import stand_in  # only this needs the package cryptography

@@ -8,33 +8,19 @@ from typing import Any
 
 from fedtrain.contract import splitting
 from fedtrain.errors import FedtrainError
-from fedtrain.recipes.data.column_report import PASSAGE_NAMES
+from fedtrain.recipes.data import remedies
 from fedtrain.recipes.splitting.discovery import SplitError
-
-_FLAGS = {
-    " (at a site, --encoding)": "",
-    "recipe.data.encoding": "--encoding",
-    "in recipe.data.columns.": "with --",
-    "set recipe.multiLabel": "add --multi-label",
-    **{f"set recipe.data.columns.context to [{n}]": f"add --context {n}" for n in PASSAGE_NAMES},
-}
-"""The readers' remedies are for a manifest, and these are the same for the command."""
-
-
-def reword(message: str) -> str:
-    for remedy, flag in _FLAGS.items():
-        message = message.replace(remedy, flag)
-    return message
 
 
 def answer_request(folder: Path, work: Callable[[dict[str, Any]], Any]) -> int:
     """Give `work` the request in `folder`, write the result there, and return the exit code."""
     request = json.loads((folder / splitting.REQUEST_FILE).read_bytes())
     try:
-        result = work(request)
+        with remedies.for_command("init"):
+            result = work(request)
         answer = result if isinstance(result, dict) else dataclasses.asdict(result)
     except (SplitError, FedtrainError) as error:
-        answer = {"error": reword(str(error))}
+        answer = {"error": str(error)}
     except OSError as error:
         answer = {"error": f"{error.filename or request.get('file', folder)}: {error.strerror}"}
     except KeyboardInterrupt:

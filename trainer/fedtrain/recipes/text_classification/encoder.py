@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row
+from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row, remedies
 from fedtrain.recipes.data.column_report import advise_context
 from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer, find_unknown_token
@@ -69,7 +69,8 @@ class LabeledTextReader:
                 raise UnknownLabel(what, word)
             found.add(position)
         if not self._is_multi and len(found) != 1:
-            cause = "has several labels; set recipe.multiLabel" if found else "is empty"
+            remedy = remedies.choose("set recipe.multiLabel", init="add --multi-label")
+            cause = f"has several labels; {remedy}" if found else "is empty"
             raise UnusableRecord(f"{what} {cause}")
         return sorted(found)
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from blake3 import blake3
 
+from fedtrain.contract import DataFacts, Note
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import Document, Record, UnusableRecord
 
@@ -45,15 +46,17 @@ def assign_people(
             else:
                 yield record
     if bare > 1:
-        notes.append(
+        text = (
             f"warning: {bare} sentences count as different people in {file}; if anybody has two, "
             "put -DOCSTART- above each person's sentences"
         )
+        notes.append(Note(text, DataFacts(sentences=bare)))
     if unnamed > 1 and options.counts_without_ids:
-        notes.append(
+        text = (
             f"{unnamed} documents count as different people in {file}; if anybody has two, name "
             "each document's person in a comment such as `# patient = 17`"
         )
+        notes.append(Note(text, DataFacts(documents=unnamed)))
     if joined and documents == 1:  # Some tools write the marker once, above all texts.
         notes.append(
             f"{file} has a single document, whose {joined} sentences count as one person; if they "

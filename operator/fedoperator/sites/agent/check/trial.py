@@ -119,6 +119,7 @@ class Trial:
         self._findings: list[str] = []
         self._details: list[str] = []
         self._has_global_model = False
+        self._has_unknown_labels: bool | None = None
         self._speed: findings.LineSpeed | None = None
         self._need: findings.DiskNeed | None = None
         self._steps = self._run()
@@ -154,7 +155,8 @@ class Trial:
         if self._speed is not None:
             update = 0 if self._need is None else self._need.update
             self._findings.append(findings.describe_line(self._speed, update))
-        return (yield from self._report(failure))
+        report = yield from self._report(failure)
+        return report.replace(has_unknown_labels=self._has_unknown_labels)
 
     def _try_training(self) -> Steps[None]:
         folder, give = self._tools.folder, self.request.give
@@ -307,10 +309,15 @@ class Trial:
         status, seconds = yield from self._wait_for_end(task, activity)
         notes = files.read_notes(self._tools.folder, task)
         self._details += notes.data
+        if notes.facts is not None:
+            self._has_unknown_labels = any(one.unknown_labels for one in notes.facts)
         spec = ConsentSpec(allow=self.request.allow, give=self.request.give)
         person, private = recipe_command.find_person(spec), task.task.budget is not None
         self._findings += findings.describe_records(
-            notes.data, person, private=private, shares_noise=task.task.shared_noise is not None
+            findings.list_facts(notes),
+            person,
+            private=private,
+            shares_noise=task.task.shared_noise is not None,
         )
         if status.state is WorkloadState.FAILED:
             # fedtrain's own errors need no traceback.

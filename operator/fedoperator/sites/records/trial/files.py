@@ -21,7 +21,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import nofollow, storage
 from fedtrain import contract
-from fedtrain.contract import ModelRef
+from fedtrain.contract import DataFacts, ModelRef
 
 FOLDER = "checks"
 DETAILS_RETENTION = 24 * 3600.0
@@ -39,6 +39,7 @@ class Notes:
 
     Args:
         data, tail: Lines about the data, and the last lines of standard error. Both may quote data.
+        facts: Those of the lines in `data`, or None if the image is older than 0.5.0.
     """
 
     steps: int = 0
@@ -47,6 +48,7 @@ class Notes:
     gpu_memory: int | None = None
     update: int | None = None
     data: Sequence[str] = ()
+    facts: Sequence[DataFacts] | None = None
     tail: Sequence[str] = ()
 
 
@@ -153,8 +155,16 @@ def read_notes(folder: RunDir, offer: Offer) -> Notes:
         gpu_memory=_count(timed, "gpuMemory"),
         update=_count(receipt, "size"),
         data=read_text(output.with_name(contract.TRIAL_DATA_FILE)).splitlines(),
+        facts=_parse_facts(read_text(output.with_name(contract.TRIAL_FACTS_FILE))),
         tail=_TORCHRUN_SUMMARY.split(str(end.get("tail", "")))[0].splitlines()[-_TAIL_LINES:],
     )
+
+
+def _parse_facts(text: str) -> list[DataFacts] | None:
+    try:
+        return [DataFacts.from_json(line) for line in text.splitlines()] or None
+    except ValueError:  # the task was stopped while it wrote them, so its lines must do
+        return None
 
 
 def _parse(text: str) -> dict[str, Any]:

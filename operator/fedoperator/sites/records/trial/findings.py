@@ -1,6 +1,5 @@
 """Turns what a trial has measured into the lines of its report, each as `Topic: text`."""
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -9,21 +8,15 @@ from fedoperator.common import escape
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.sites.records.consent.layout import Row, quote
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
+from fedoperator.sites.records.trial import released_notes
 from fedoperator.sites.records.trial.files import Notes
+from fedtrain.contract import DataFacts
 
 RECORD_TOPICS = ("People", "Skipped", "Warning")
 """The topics of `describe_records`."""
 
 MIN_PEOPLE = 100
 """The fewest people with which the SDK trains under a privacy budget with local noise."""
-
-# A recipe indents what it quotes from a record.
-_PEOPLE = re.compile(r"(?!\s).*?\b(\d{1,15}) records? of (\d{1,15}) (?:people|person)\b")
-_SKIPPED = re.compile(r"(?!\s).*?\bskipped (\d{1,15})\b")
-_SENTENCES = re.compile(r"warning: (\d{1,15}) sentences count as different people")
-_DOCUMENTS = re.compile(r"(\d{1,15}) documents count as different people")
-_UNUSED_ID = re.compile(r"warning: \".*\" looks like a person's ID")
-_UNKNOWN_LABELS = re.compile(r"(?!\s).*?\bunknown (?:label|tag)", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,18 +77,21 @@ def describe_task(notes: Notes, seconds: float, *, has_finished: bool) -> Iterat
         yield f"Memory: {format_bytes(notes.memory)} at the peak of one process{gpu}"
 
 
+def list_facts(notes: Notes) -> Sequence[DataFacts]:
+    return notes.facts or [released_notes.convert(line) for line in notes.data]
+
+
 def describe_records(
-    notes: Sequence[str], person: Person | None, *, private: bool, shares_noise: bool = False
+    facts: Sequence[DataFacts], person: Person | None, *, private: bool, shares_noise: bool = False
 ) -> list[str]:
-    """The counts of records and people in a recipe's notes on the data, and what they suggest.
-    Only numbers are taken from the notes, because findings are stored in the consent."""
-    counts = next(filter(None, map(_PEOPLE.match, notes)), None)
-    skipped = next((int(found[1]) for found in map(_SKIPPED.match, notes) if found), 0)
-    sentences = sum(int(found[1]) for found in map(_SENTENCES.match, notes) if found)
-    documents = sum(int(found[1]) for found in map(_DOCUMENTS.match, notes) if found)
+    """The counts of records and people that a recipe has reported, and what they suggest. Findings
+    are stored in the consent, so they quote no text of the data."""
+    counts = next((one for one in facts if one.people is not None), DataFacts())
+    skipped = next((one.skipped for one in facts if one.skipped is not None), 0)
+    sentences, documents = sum(one.sentences for one in facts), sum(one.documents for one in facts)
     lines = []
-    if counts is not None:
-        records, people = int(counts[1]), int(counts[2])
+    if counts.records is not None and counts.people is not None:
+        records, people = counts.records, counts.people
         whose = "1 person" if people == 1 else f"{people} people"
         column = person and person.column and quote(person.column)
         how = f", by the column {column}" if column else ""
@@ -106,7 +102,7 @@ def describe_records(
                 "safe, because the training counts them with noise. If your data has more, check "
                 "--data and --person-column; otherwise this site cannot take part."
             )
-        elif private and any(map(_UNUSED_ID.match, notes)):
+        elif private and any(one.unused_ids for one in facts):
             lines.append(
                 "Warning: A column or comment looks like a person's ID, but is not used, so one "
                 "person may count as several. The check's details name it; if it is an ID, pass "
@@ -127,11 +123,11 @@ def describe_records(
                 "Warning: Every record counts as a different person. If anybody has two records, "
                 "name the column that identifies them with --person-column."
             )
-    elif private and notes:
+    elif private and facts:
         lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")
     if skipped:
         lines.append(f"Skipped: {pluralize(skipped, 'record')} that the recipe cannot use")
-    if any(note.startswith("warning: recipe.data.") for note in notes):
+    if any(one.warnings for one in facts):
         lines.append(
             "Warning: The model may not get your records as you mean them. Read the warnings in "
             "the check's details."
@@ -151,7 +147,11 @@ def suggest_mapping(allow: Permissions, report: CheckReport, details: Sequence[s
     if report.reason == "ColumnMissing":
         roles = command.info.describe_columns()
         return [("To do", f"Name your columns with --column ROLE=NAME. The roles are {roles}.")]
-    if command.read_labels() and any(map(_UNKNOWN_LABELS.match, [*details, report.message or ""])):
+    has_unknown_labels = report.has_unknown_labels
+    if has_unknown_labels is None:  # the agent or the image is older than 0.5.0
+        lines = [*details, report.message or ""]
+        has_unknown_labels = any(released_notes.convert(line).unknown_labels for line in lines)
+    if command.read_labels() and has_unknown_labels:
         advice = "If an unknown label is your word for one of the recipe's, add"
         return [("To do", f"{advice} --map-label WORD=LABEL.")]
     return []

@@ -1,0 +1,51 @@
+"""Words the readers' warnings and remedies, for a manifest or for the command that is running."""
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Literal
+
+from fedtrain.contract import DataFacts, Note
+
+Command = Literal["init", "predict"]
+
+_command: ContextVar[Command | None] = ContextVar("command", default=None)
+
+
+def warn(source: str, text: str) -> Note:
+    """A warning about the files or the setting that the field `source` names."""
+    return Note(f"warning: {source}: {text}", DataFacts(warnings=1))
+
+
+@contextlib.contextmanager
+def for_command(command: Command) -> Iterator[None]:
+    """Within the block, remedies name the options of `fedtrain COMMAND`."""
+    token = _command.set(command)
+    try:
+        yield
+    finally:
+        _command.reset(token)
+
+
+def choose(manifest: str, **by_command: str) -> str:
+    """The wording for the running command, if it has one of its own."""
+    return by_command.get(_command.get() or "", manifest)
+
+
+def name_encoding() -> str:
+    return choose("recipe.data.encoding", init="--encoding", predict="--encoding")
+
+
+def set_encoding(value: str | None, *, mentions_sites: bool = False) -> str:
+    """How to name the files' encoding, which is `value` if that is known."""
+    to, at_site = f" to {value}" if value else "", " (at a site, --encoding)" * mentions_sites
+    return choose(
+        f"set recipe.data.encoding{to}{at_site}",
+        init=f"set --encoding{to}",
+        predict=f"add --encoding {value or ''}".rstrip(),
+    )
+
+
+def name_column(role: str) -> str:
+    """Where to name the column for a role, with a preposition."""
+    return choose(f"in recipe.data.columns.{role}", init=f"with --{role}")
