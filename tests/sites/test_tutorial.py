@@ -15,7 +15,7 @@ from tests.support.docs import DOCS, ROOT, blocks, commands
 from tests.support.sites import owners
 from tests.support.sites.owners import LONG, PATIENCE
 from tests.support.sites.terminals import Terminal
-from tests.support.ui import by_id, press
+from tests.support.ui import by_id, press, type_into
 
 PAGE = DOCS / "tutorial" / "sites.md"
 
@@ -114,7 +114,13 @@ def test_three_sites_take_five_commands_and_a_fourth_with_a_new_key_four(tmp_pat
         for site, request in requests.items():
             if site in ("east", "west"):
                 owners.choose_data(request, data=f"data/{site}")
-            owners.allow(request, limit=5)
+            if site == "west":  # its old folder still has a limit for the same data
+                request.get_by_label("Allow it outside of my other privacy limit").check()
+                limit = request.get_by_label("privacy limit")
+                type_into(limit.and_(request.locator(":not([type=checkbox])")), "5")
+                press(request, "Allow")
+            else:
+                owners.allow(request, limit=5)
         expect(requests["west"]).to_contain_text("Account for an earlier training", timeout=LONG)
         press(requests["west"], "Count it")
         user.wait_for_models("second", "north", "south", "east", "west-new")
