@@ -28,12 +28,13 @@ from fedtrain.identity.roster import Roster
 from tests.support.docs import ROOT
 from tests.support.releases import LATEST, RELEASES, unpack_release
 from tests.support.sites.invitations import a_manifest, invite, revoke
+from tests.support.sites.pki import Pki
 from tests.support.sites.terminals import PATIENCE, Terminal
 
 pytestmark = pytest.mark.processes
 
 NAMES = ("north", "used", "altered", "late", "revoked", "renewed", "crashing", "noisy", "lost")
-NAMES += ("loyal",)
+NAMES += ("loyal", "inspected")
 
 
 @dataclass
@@ -265,3 +266,10 @@ def test_a_site_joins_a_running_training_beside_the_oldest_agents(tmp_path):
             stack.enter_context(Terminal(command, tmp_path))
         assert run.ends() == 0, run.text
     assert "accepted 3/3" in run.text
+
+
+def test_a_ca_for_an_inspecting_firewall_does_not_replace_that_of_the_invitation(waiting, tmp_path):
+    (tmp_path / "firewall.crt").write_bytes(Pki(tmp_path).ca("firewall").pem)
+    invitation, store = waiting.invitations["inspected"], joining.KeyFolder(tmp_path)
+    joining.join(invitation, store, tmp_path / "firewall.crt", print)
+    assert len(Trust(tmp_path / joining.CA_FILE).create_context().get_ca_certs()) == 2
