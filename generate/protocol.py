@@ -25,7 +25,8 @@ limits of each field, is in `operator/fedoperator/protocol/`.
 ## Routes
 
 Each request carries `Authorization: Bearer SITE.KEY`, the agent's version in `Fedtrain-Agent`,
-`{keys.AGENT_HEADER}` and `{notices.FEATURES_HEADER}`. Downloads accept `Range`, and an uploaded
+`{keys.AGENT_HEADER}`, `{notices.FEATURES_HEADER}` and `{listing.TOKENS_HEADER}`, by which a site
+notices that it was restored from a backup. Downloads accept `Range`, and an uploaded
 chunk has up to {chunks.MAX_CHUNK_BYTES >> 20} MiB and a `{chunks.CRC_HEADER}`. Only older agents
 and gateways need `PUT`.
 """

@@ -1637,7 +1637,7 @@ spec:
                     type: string
                   share:
                     default: false
-                    description: Whether to tell the coordinator that the check has passed or failed.
+                    description: Whether to tell the coordinator that the trial has passed or failed.
                     type: boolean
                 required:
                 - id

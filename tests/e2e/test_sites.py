@@ -320,10 +320,10 @@ def test_a_hospital_checks_consents_audits_and_keeps_the_model(hospital, claims,
     wait_until("the hospital is asked", lambda: consent(hospital, name).get("state") == "Asked")
 
     said = fedtrain(hospital.kubeconfig, "site", "check", name, *given, "--share", typed="y\n")
-    assert f"The check of {name} has passed" in said
+    assert f"The trial of {name} has passed" in said
     assert "cannot be read" not in said
     # Nothing enforces NetworkPolicies in the hospital's cluster.
-    assert "NetworkPolicies are NOT enforced" in said.partition("Run the check?")[2]
+    assert "NetworkPolicies are NOT enforced" in said.partition("Run the trial?")[2]
     assert "NotEnforced" in hospital("get", "fedc", name, "-n", SITE)[1]
     assert "Network open" in fedtrain(hospital.kubeconfig, "report", "-n", SITE, "-o", "-")
     assert consent(hospital, name)["state"] == "Asked"

@@ -48,13 +48,15 @@ def spend(site: OwnedSite, **changes: object) -> None:
 
 
 def test_both_studies_count_towards_one_limit_although_their_trainings_look_alike(sites):
-    privacy("limit", 4.5)
+    privacy("limit", 4)
     spend(sites[0])
     alone = sites[0].known.epsilon(1e-5)
     spend(sites[1])
-    assert alone < sites[0].known.epsilon(1e-5) == sites[1].known.epsilon(1e-5) <= 4.5
-    with pytest.raises(DataError, match=r"limit of epsilon 4\.5"):
-        sites[1].train(sites[1].start(budget=WHOLE, uid="0" * 8))
+    assert alone < sites[0].known.epsilon(1e-5) == sites[1].known.epsilon(1e-5) <= 4
+    for site in sites:
+        with pytest.raises(DataError, match="limit of epsilon 4"):
+            site.train(site.start(budget=WHOLE, uid="0" * 8))
+        site.end_tasks()
     assert [len(read_entries(site.root, "limit set")) for site in sites] == [1, 1]
 
 
@@ -88,9 +90,10 @@ def test_a_script_cannot_set_the_limit_of_the_other_study(sites):
 
 def test_a_copy_has_the_other_studys_spending_but_none_of_its_names(sites):
     privacy("limit", 8)
-    spend(sites[0], training="secret-study")
+    sites[0].train(sites[0].start(training="secret-study"))
+    sites[0].end_tasks()
     copy = sites[1].copy(sites[1].start(uid="0" * 8))
-    assert ledger.read(copy).epsilon(1e-5) == sites[0].known.epsilon(1e-5)
+    assert ledger.read(copy).epsilon(1e-5) == sites[0].known.epsilon(1e-5) > 0
     assert ledger.read(copy).limit.epsilon == 8
     files = [path for path in copy.parent.rglob("*") if path.is_file()]
     text = " ".join(f"{path.relative_to(copy.parent)} {path.read_text()}" for path in files)

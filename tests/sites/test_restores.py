@@ -61,7 +61,6 @@ def test_yes_does_not_confirm_and_one_answer_does(site):
     eager = FileConsentStore(site.root / "consents", allow_all=True)
     assert eager.check(offer(), NOW).lacks_consent
     assert eager.check(offer(training="other"), NOW).lacks_consent
-    (site.root / "consents" / "other.hospital-a.yaml").unlink()
     page = OwnerPage(site.root)
     assert "restore from a backup" in page.read()
     page.press("allow")
@@ -90,19 +89,19 @@ def test_nothing_leaves_after_a_restore_until_the_owner_confirms(agent, monkeypa
         status = site_status_file.read(RunDir(coordinator.out)).get("north")
         return status and status.token
 
-    model = coordinator.model()
+    model, before = coordinator.model(), read_token()
     first = coordinator.offer("north", model)
     agent.start()
     until(lambda: "waiting for consent" in agent.said, 60)
     agent.stop()
     answer()
-    assert read_token() is None, "a request and an answer draw no token"
+    assert read_token() == before, "a request and an answer draw no token"
     shutil.copytree(agent.out, backup, symlinks=True)
     if event == "withdrawal":
         answer("--refuse")
     agent.start()
     assert over(agent, first).state == ("Succeeded" if event == "result" else "Failed")
-    until(read_token, 60)
+    until(lambda: read_token() != before, 60)
     agent.stop()
     shutil.rmtree(agent.out)
     backup.rename(agent.out)

@@ -115,7 +115,7 @@ def test_three_sites_take_five_commands_and_a_fourth_with_a_new_key_four(tmp_pat
             if site in ("east", "west"):
                 owners.choose_data(request, data=f"data/{site}")
             if site == "west":  # its old folder still has a limit for the same data
-                request.get_by_label("Allow it outside of my other privacy limit").check()
+                request.get_by_label("Allow it although the other site will not count it").check()
                 limit = request.get_by_label("privacy limit")
                 type_into(limit.and_(request.locator(":not([type=checkbox])")), "5")
                 press(request, "Allow")

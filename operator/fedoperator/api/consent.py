@@ -353,7 +353,7 @@ class CheckRequest(Model):
     """How long the script may run."""
 
     share: bool = False
-    """Whether to tell the coordinator that the check has passed or failed."""
+    """Whether to tell the coordinator that the trial has passed or failed."""
 
 
 class ShownRequest(Model):

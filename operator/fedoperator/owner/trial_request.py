@@ -50,18 +50,18 @@ class TrialRequest:
         clear that no outcome will come."""
         consent, request = self.site.read(self.name), self.request
         if consent.spec.check is None or consent.spec.check.id != request.id:
-            raise UsageError("the check was stopped by a refusal, another check or an edit")
+            raise UsageError("the trial was stopped by a refusal, another trial or an edit")
         report = consent.status.check
         if report is None or report.id != request.id:
             report = None
             if time.monotonic() - self._started > _ANSWER_SECONDS:
-                raise UsageError("the agent has not begun the check; make sure that it is running")
+                raise UsageError("the agent has not begun the trial; make sure that it is running")
         elif report.state != "Running":
             return report
         if self.site.is_stopped:
-            raise UsageError("the agent has stopped; start it, and run the check again")
+            raise UsageError("the agent has stopped; start it, and run the trial again")
         if request.allow.until is not None and datetime.now(UTC) > request.allow.until:
-            raise UsageError("the check has not ended in time; see the agent's log")
+            raise UsageError("the trial has not ended in time; see the agent's log")
         return report
 
 
@@ -80,7 +80,7 @@ def prepare(
     if consent.status.context is None:
         # It would take spec.check for a mistake in the consent, and stop the training's tasks.
         raise UsageError(
-            "this request was recorded by an agent that cannot run checks; upgrade and restart "
+            "this request was recorded by an agent that cannot run trials; upgrade and restart "
             "the agent, and wait for the coordinator's next offer"
         )
     assert spec.allow is not None

@@ -37,6 +37,12 @@ def a_recipe():
     return an_offer(BUDGET, command=command, args=spec.build_arguments(None, lora=False))
 
 
+class Page(Actions):
+    """The buttons, and the agent's store in the same folder."""
+
+    consents: FileConsentStore
+
+
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Actions]:
     for name in ("scripts", "data", "base"):
@@ -47,7 +53,9 @@ def site(tmp_path: Path) -> Iterator[Actions]:
     consents = FileConsentStore(out / "consents", scripts=SiteScripts(tmp_path / "scripts", out))
     consents.check(an_offer(), NOW)
     with RunDir(out).lock():  # as a running agent does
-        yield Actions(FolderSite(out), FolderReader(out))
+        page = Page(FolderSite(out), FolderReader(out))
+        page.consents = consents
+        yield page
 
 
 def fill(site: Actions, name: str = NAME, *, on_cluster=False, **typed: object) -> dict[str, str]:

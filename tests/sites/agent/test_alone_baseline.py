@@ -8,6 +8,7 @@ import yaml
 
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.records.consent import prompt, specs
+from fedoperator.sites.records.consent.coverage import find_blockers
 from fedtrain.contract import Role, output_folder
 from tests.support.sites.blocker_lines import list_uncovered
 from tests.support.sites.example import Example
@@ -24,7 +25,7 @@ def test_a_consent_for_all_other_roles_does_not_cover_it() -> None:
     earlier = a_consent(roles=EARLIER_ROLES)
     (refusal,) = list_uncovered(earlier, offer, NOW)
     assert refusal.startswith("roles: the request is for Alone")
-    asked = earlier.with_request(offer, NOW, [refusal])
+    asked = earlier.with_request(offer, NOW, find_blockers(earlier, offer, NOW))
     answer = specs.allow_spec(asked, NOW + specs.DEFAULT_VALIDITY)
     text = "\n".join(prompt.format_request(asked, answer, "hospital-a"))
     assert "Alone: the site may repeat all rounds" in text

@@ -241,7 +241,7 @@ def test_a_script_without_a_step_within_the_limit_neither_passes_nor_is_reported
     assert code == 1
     assert "has stopped: TimeLimit" in said
     assert "not told the outcome" in said
-    assert run_check(agent, answer="n")[1].endswith("was not checked")
+    assert run_check(agent, answer="n")[1].endswith("was not tried")
     assert read_consent(agent).spec.refuse is None
 
 

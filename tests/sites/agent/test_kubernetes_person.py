@@ -60,7 +60,7 @@ async def test_the_owner_tries_one_column_and_consents_with_another(agent):
     await agent.harness.succeed(name, {})
     said = await finish(check)
     counts = "People 600 records of 20 people, by the column ward Skipped 2 records"
-    assert f"{counts} that the recipe cannot use The check of {NAME} has passed" in said
+    assert f"{counts} that the recipe cannot use The trial of {NAME} has passed" in said
     assert said.endswith("--person-column=ward")
     assert "Ada" not in json.dumps(await agent.consent())
 

@@ -137,7 +137,7 @@ def test_after_a_crash_at_any_step_the_next_agent_sends_the_output(
 def test_a_site_without_consent_asks_and_says_so() -> None:
     site = Site(allows=False).to_the_end()
     assert set(site.steps) == {Action.ASK}
-    assert site.known == Progress(reason="ConsentMissing", message="nobody has allowed this")
+    assert site.known == Progress(reason="ConsentMissing", message=blockers.UNANSWERED.message)
 
 
 @pytest.mark.promise

@@ -18,11 +18,16 @@ from fedoperator.api.training import KIND, Training
 from fedoperator.client import cluster_fields
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.resident_pods import hash_spec
-from fedoperator.sites.records.consent.coverage import Consent, consent_name
-from fedoperator.sites.records.consent.specs import allow_spec
 from fedtrain.contract import Role
 from tests.support.resources.rendering import MODEL, training_of, workloads
 from tests.support.sites.offers import BASE, NOW, PINNED
+
+try:
+    from fedoperator.sites.records.consent.coverage import Consent, consent_name
+    from fedoperator.sites.records.consent.specs import allow_spec
+except ImportError:  # where 0.4.0 has them
+    from fedoperator.sites.agent.consent.specs import allow_spec
+    from fedoperator.sites.consent_check import Consent, consent_name
 
 
 def describe_work(examples: Path) -> dict[str, dict[str, Any]]:

@@ -171,7 +171,7 @@ def list_limit_fields(other_limits: Iterable[str]) -> list[Field]:
     fields = []
     for text in other_limits:
         name = f"separate-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
-        label = "Allow it outside of my other privacy limit"
+        label = "Allow it although the other site will not count it"
         fields.append(Field(name=name, label=label, hint=text, kind="checkbox"))
     return fields
 

@@ -97,7 +97,7 @@ class Describer:
             trial = replace(trial, state="Edited")
         request = Request(
             form=self._build_form(consent, spec),
-            overview=Overview.of(shown, spec, _quote),
+            overview=Overview.of(shown, _hide_variables(spec).replace(check=None), _quote),
             is_unsaved=give != proposed.give,
             roster=self.review(consent),
             answer="allowed, but held back" if is_allowed else answer,

@@ -46,7 +46,7 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, flags: str) -
         command = f"fedtrain consent {consent_name(offer)} {flags}"
         how = f"answer on the web page (`fedtrain ui {flags}`), or run `{command}`"
         return f"{title} is waiting for consent: {why}; {how}"
-    if workload is None and state.blockers:
+    if workload is None and state.blockers and not state.lacks_consent:
         return f"{title} cannot start: {'; '.join(blockers.list_lines(state.blockers))}"
     if step.action is Action.START and state.problem and state.problem.reason in _START_REASONS:
         return f"{title} cannot start: {state.problem.message}"

@@ -36,8 +36,7 @@ class Tokens:
         known = self._read()
         is_unknown = heard is not None and heard not in (known or ())
         # A new folder has lost nothing, although the site may have had another one before.
-        is_new = known is None and not decisions.find_latest(log.read_entries(self._root))
-        is_restored = is_unknown and not is_new
+        is_restored = is_unknown and (known is not None or self._has_answers())
         if is_restored:
             write_atomic(self._root / _RESTORE_FILE, str(heard), durable=True)
             log.append(self._root, decisions.RESTORED, {})
@@ -57,6 +56,10 @@ class Tokens:
             return known[-1:]
         first, *newer = known[known.index(self._heard) :]
         return [first, *newer[-_SENT_TOKENS:]]
+
+    def _has_answers(self) -> bool:
+        has_log = log.read_head(self._root) != log.START
+        return has_log and bool(decisions.find_latest(log.read_entries(self._root)))
 
     def _read(self) -> list[str] | None:
         try:

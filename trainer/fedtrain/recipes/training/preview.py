@@ -15,7 +15,7 @@ _PREVIEW_LENGTH = 4000
 
 
 def show_records(recipe: Recipe, records: Records, file: Path) -> None:
-    """Write the first, the middle and the last record to `file`, and to a check's details.
+    """Write the first, the middle and the last record to `file`, and to a trial's details.
 
     No record can make it fail or print anything, because a privacy budget would not cover that.
     """

@@ -67,14 +67,14 @@ def prepare_privately(
         return splits
     # Raised outside of the handler, the error does not carry the original one into the pod's log.
     if trial_notes.is_trial():  # its scratch is about to be deleted
-        raise DataError(reason, "the data cannot be used; the cause is in the check's details")
+        raise DataError(reason, "the data cannot be used; the cause is in the trial's details")
     raise DataError(
         reason, f"the data cannot be used; the cause stays at the participant, in {file}"
     )
 
 
 def log_locally(task: ParticipantTask, prefix: str, line: str) -> None:
-    """On rank 0, add a line to `DATA_LOG`, where `prefix` precedes it, and to a check's details."""
+    """On rank 0, add a line to `DATA_LOG`, where `prefix` precedes it, and to a trial's details."""
     if get_rank() == 0:
         round_state.append(task, DATA_LOG, f"{prefix}{line}\n")
         trial_notes.describe_data(line)

@@ -17,10 +17,10 @@ they belong to. Try other columns with --person-column and --column, and map lab
 does not know with --map-label. On a cluster, it also measures whether NetworkPolicies are enforced.
 
 Nothing of the data leaves the site, and no privacy budget is spent. The agent downloads the models
-and sends at most 4 MiB of filler. The check changes neither your consent nor its data, and Ctrl-C
+and sends at most 4 MiB of filler. The trial changes neither your consent nor its data, and Ctrl-C
 stops it."""
 
-EXIT_CODES = {0: "the check has passed", 1: "it has failed, or has not run to its end"}
+EXIT_CODES = {0: "the trial has passed", 1: "it has failed, or has not run to its end"}
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -38,13 +38,13 @@ def add_parser(commands: parsing.Commands) -> None:
         metavar="DURATION",
         type=_parse_time_limit,
         default=TRIAL_TIME_LIMIT,
-        help="stop the script after DURATION; the check passes if it has made steps by then "
+        help="stop the script after DURATION; the trial passes if it has made steps by then "
         "(default: %(default)s)",
     )
     parser.add_argument(
         "--share",
         action="store_true",
-        help="tell the coordinator whether the check has passed or failed, and nothing else",
+        help="tell the coordinator whether the trial has passed or failed, and nothing else",
     )
     parser.set_defaults(act=_run)
 

@@ -34,7 +34,7 @@ def run(options: argparse.Namespace) -> int:
     spec = site.add_identity(choices.apply(consent, proposed, given, on_cluster=site.on_cluster))
     trial = trial_request.prepare(site, consent, spec, options.time_limit, share=options.share)
     if not _confirm(consent, spec, last, options):
-        print(f"{name} was not checked")
+        print(f"{name} was not tried")
         return 1
     # The request must also be withdrawn if the terminal is closed.
     signals = signal.SIGTERM, signal.SIGHUP
@@ -56,9 +56,9 @@ def _confirm(
     compared = comparison.build(consent, spec, last, options.out)
     found = compared.changes
     on_cluster = options.out is None
-    outcome = "only whether the check has passed" if options.share else "nothing of the outcome"
+    outcome = "only whether the trial has passed" if options.share else "nothing of the outcome"
     lines = [
-        f"A check of {consent.name} runs the coordinator's command once on your data:",
+        f"A trial of {consent.name} runs the coordinator's command once on your data:",
         "",
         *([*comparison.format_changes(found), ""] if found and found.items else ()),
         *request_text.describe_request(consent, spec, on_cluster=on_cluster, is_trial=True),
@@ -72,7 +72,7 @@ def _confirm(
         "",
     ]
     try:
-        return prompt.confirm(lines, "Run the check? [y/N] ")
+        return prompt.confirm(lines, "Run the trial? [y/N] ")
     except EOFError as error:
         raise UsageError("no answer received, so nothing ran; run this in a terminal") from error
 
@@ -105,7 +105,7 @@ def _format_report(
         verb = "failed" if report.state == "Failed" else "stopped"
         return [
             *lines,
-            f"The check of {options.name} has {verb}: {report.reason}: {report.message}",
+            f"The trial of {options.name} has {verb}: {report.reason}: {report.message}",
         ]
     given = {flag: getattr(options, flag) for flag in ("data", "base", "identity", "encoding")}
     flags = "".join(f" --{flag} {shlex.quote(text)}" for flag, text in given.items() if text)
@@ -118,7 +118,7 @@ def _format_report(
         flags += "".join(f" --{flag}={shlex.quote(text)}" for text in texts)
     return [
         *lines,
-        f"The check of {options.name} has passed. To allow the training, run:",
+        f"The trial of {options.name} has passed. To allow the training, run:",
         f"  fedtrain consent {options.name} {site.flags}{flags}",
     ]
 

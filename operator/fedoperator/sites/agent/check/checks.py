@@ -22,7 +22,7 @@ from fedoperator.sites.records.trial import files
 from fedtrain.contract import Role
 
 _SWEEP_INTERVAL = 600.0
-_WITHDRAWN = "the owner has withdrawn the check"
+_WITHDRAWN = "the owner has withdrawn the trial"
 
 
 @dataclass(slots=True)
@@ -86,7 +86,7 @@ class Checks:
             trial.stop_reason = "the request has expired"
         if before.state == "Running" and (end := trial.advance()) is not None:
             why = f": {end.reason}" if end.reason else ""
-            log(f"the check of {name} has {end.state.lower()}{why}")
+            log(f"the trial of {name} has {end.state.lower()}{why}")
         if is_wanted and consent is not None and consent.status.check != trial.report:
             try:
                 tools.consents.update_status(name, check=trial.report)

@@ -302,7 +302,7 @@ class Trial:
     def _run_task(self, task: Offer, activity: str) -> Steps[files.Notes]:
         """Run a task to its end, or to the time limit if it has made steps by then."""
         if changes := self._tools.consents.find_changed_scripts(self.request):
-            message = f"{'; '.join(blockers.list_lines(changes))}; run the check again"
+            message = f"{'; '.join(blockers.list_lines(changes))}; run the trial again"
             raise TrialFailed("ScriptChanged", message, inconclusive=True)
         self._adopt(task)
         yield from self._start(task)
@@ -436,7 +436,7 @@ class Trial:
             future.result()
         except (GatewayError, RequestCancelled) as error:
             return f"has not confirmed the outcome: {str(error) or 'no response'}"
-        return f"told only that the check {'passed' if passed else 'failed'}"
+        return f"told only that the trial {'passed' if passed else 'failed'}"
 
     def _record(self, **fields: object) -> None:
         """Append to the site's log. Raises OSError."""

@@ -17,7 +17,7 @@ _CLAIM = "says the coordinator"
 class Overview:
     """The answers, in sentences. `quote` sets off a text that the coordinator has chosen."""
 
-    consent: Consent
+    participant: str
     spec: ConsentSpec
     allow: Permissions
     context: RequestContext
@@ -28,7 +28,8 @@ class Overview:
         cls, consent: Consent, spec: ConsentSpec, quote: Callable[[str], str] = layout.quote
     ) -> Self:
         assert spec.allow is not None
-        return cls(consent, spec, spec.allow, consent.status.context or RequestContext(), quote)
+        participant, context = consent.name.partition(".")[2], consent.status.context
+        return cls(participant, spec, spec.allow, context or RequestContext(), quote)
 
     def list_rows(self) -> Iterator[layout.Row]:
         """The answers that the other rows of a request lack."""
@@ -48,7 +49,7 @@ class Overview:
         return f"{self.quote(self.context.purpose)}, {_CLAIM}."
 
     def describe_members(self, most: int) -> str:
-        own, members = self.consent.name.partition(".")[2], self.context.members
+        own, members = self.participant, self.context.members
         if not members:
             return "The coordinator has not said who else takes part."
         others = [layout.quote(name) for name in members if name != own]

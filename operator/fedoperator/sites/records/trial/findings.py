@@ -105,7 +105,7 @@ def describe_records(
         elif private and any(one.unused_ids for one in facts):
             lines.append(
                 "Warning: A column or comment looks like a person's ID, but is not used, so one "
-                "person may count as several. The check's details name it; if it is an ID, pass "
+                "person may count as several. The trial's details name it; if it is an ID, pass "
                 "that name to --person-column."
             )
         elif private and sentences:
@@ -130,7 +130,7 @@ def describe_records(
     if any(one.warnings for one in facts):
         lines.append(
             "Warning: The model may not get your records as you mean them. Read the warnings in "
-            "the check's details."
+            "the trial's details."
         )
     return lines
 
