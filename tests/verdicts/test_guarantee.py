@@ -143,6 +143,7 @@ def test_local_noise_comes_with_the_caveat_about_a_person_at_two_sites():
     card = model_card.render_card(manifest, origin, (None, None), is_adapter=False)
     for text in card, " ".join(request_text.describe_request(consent, consent.spec)):
         assert "at several participants is protected less" in flatten(text)
+        assert "at most the sum" in flatten(text)
 
 
 @pytest.mark.parametrize("shares_noise", [False, True])

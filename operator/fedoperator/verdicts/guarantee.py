@@ -23,7 +23,7 @@ REHEARSED = (
 )
 CONTINUED = (
     "Epsilon covers this training only. For a person who was also in the model's earlier "
-    "trainings, the epsilons add up, provided that each of them had one."
+    "trainings, the total is at most the sum of the epsilons, provided that each training had one."
 )
 UNCHECKED = "Your site cannot check whose keys the coordinator has, so ask the other participants."
 

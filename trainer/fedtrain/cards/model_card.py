@@ -231,8 +231,9 @@ def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
             privacy = _qualify(one) or (_UNKNOWN_EARLY if one.is_early else "unknown")
             yield format_row((one.name or "unknown", one.round, one.digest, privacy))
         yield (
-            "\nIf a person's records were in several of the trainings on this card, their epsilons "
-            "and deltas add up, and a single one without differential privacy leaves no guarantee."
+            "\nIf a person's records were in several of the trainings on this card, their total "
+            "is at most the sum of the epsilons and of the deltas, but a single training without "
+            "differential privacy leaves no guarantee."
         )
     if any(map(_shares_noise, history)):
         yield (

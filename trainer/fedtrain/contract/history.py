@@ -97,7 +97,7 @@ def explain_overlap(*, shares_noise: bool) -> str:
     start = "A person with records at several participants is protected less:"
     if shares_noise:
         return f"{start} at two, their epsilon can be twice as large or more."
-    return f"{start} their epsilons add up."
+    return f"{start} their epsilon is at most the sum of the epsilons at each."
 
 
 def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:
