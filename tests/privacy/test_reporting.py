@@ -42,7 +42,7 @@ def test_the_metric_has_the_epsilon_of_each_participant(cluster: SimulatedCluste
 def test_the_report_has_the_epsilon_by_round_and_participant(cluster: SimulatedCluster) -> None:
     found = Page(page.render(cluster.training, list(cluster.rounds.values())))
     assert found.tables["table-update-epsilon"] == [
-        ["round", "largest", "north", "south"],
+        ["round", "most spent", "north", "south"],
         ["1", "2.25", "2.25", "0.75"],
         ["2", "3.0", "3.0", "1.5"],
         ["3", "3.0", "", "2.25"],

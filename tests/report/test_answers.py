@@ -14,6 +14,7 @@ from fedoperator.local import console
 from fedoperator.report import forms, page, sites_section, training_list
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
+from fedoperator.rounds.observed import UPLOADING
 from fedoperator.runtime.local_figures import LocalFigures
 from tests.support.reports import Page, a_round, a_training, accepted, failed
 
@@ -211,7 +212,7 @@ def test_a_sealed_training_names_its_key_holders(holders: Sequence[str], trust: 
 @pytest.mark.promise
 @pytest.mark.parametrize(
     ("privacy", "consequence"),
-    [("none", "as a whole has no guarantee"), ("at most epsilon 2", "the epsilons add up")],
+    [("none", "as a whole has no guarantee"), ("at most epsilon 2", "at most the sum")],
 )
 def test_a_budget_does_not_pass_for_that_of_an_earlier_training(
     privacy: str, consequence: str
@@ -246,7 +247,28 @@ def test_what_a_site_says_stays_text() -> None:
     training_ = a_training(spec=AT_SITES | ALONE, **status)
     found = Page(page.render(training_, waiting(north=text), [site], live=LIVE))
     assert "img" not in {tag for tag, _ in found.elements}
-    assert found.tables["table-sites"][1].count(text) == 3
+    assert found.tables["table-sites"][1].count(text) == 2
+    without_tasks = Page(page.render(training_, [], [site], live=LIVE))
+    assert without_tasks.tables["table-sites"][1].count(text) == 3
+
+
+def test_columns_that_are_empty_in_all_rows_are_left_out() -> None:
+    training = a_training(spec=AT_SITES, phase="Training", round=1)
+    tasks = [{"name": "north", "state": "Invited", "failures": 1}]
+    records = [a_round(1, *tasks, {"name": "south", "state": "Invited"}, phase="Training")]
+    tables = Page(page.render(training, records, [a_site("north")])).tables
+    assert tables["table-who"][0] == ["participant", "rounds", "accepted", "failed attempts"]
+    assert tables["table-now"][0] == ["Participant", "Task", "Stage"]
+    assert tables["table-sites"][0] == ["site", "consent", "connection"]
+
+
+def test_a_sites_older_activity_does_not_contradict_its_task() -> None:
+    training = a_training(spec=AT_SITES, phase="Training", round=1)
+    older = SiteTraining(name="digits", uid="uid-1", activity="train 1: starting")
+    site = SiteView(name="north", state="Connected", trainings=[older])
+    tables = Page(page.render(training, waiting(north=UPLOADING), [site])).tables
+    assert "uploading" in tables["table-now"][1]
+    assert older.activity not in tables["table-sites"][1]
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def budget_curves(training: Training, records: Sequence[FederatedRound]) -> list
         "update-epsilon",
         "Privacy budget spent",
         found.annotate("epsilon per person at each participant; lower is more private"),
-        ("largest", most),
+        ("most spent", most),
         rounds,
     )
     return (

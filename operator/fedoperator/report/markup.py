@@ -72,6 +72,14 @@ def table(
     )
 
 
+def drop_empty_columns(
+    headers: Sequence[str], rows: Sequence[Sequence[Cell]], empty: str = ""
+) -> tuple[list[str], list[list[Cell]]]:
+    """The headers and rows without the columns in which every cell shows as `empty`."""
+    kept = [n for n in range(len(headers)) if any(cell(row[n]) != empty for row in rows)]
+    return [headers[n] for n in kept], [[row[n] for n in kept] for row in rows]
+
+
 def collapsible(summary: Cell, *inside: Cell, key: str | None = None, is_open: bool = False) -> Raw:
     """A fold. The live page remembers whether it is open by its `key`, or else by its summary."""
     return element("details", element("summary", summary), *inside, id=key, open=is_open)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.report import (
+    activity,
     forms,
     markup,
     page_data,
@@ -50,9 +51,7 @@ def render(
     steps = next_steps.decide(training, figures.records, sites, is_active=is_active)
     buttons = Raw(forms.render_suspend(live, training)) if live and is_active else None
     badge = state.render_badge(training, is_active=is_active)
-    parts = list(_list_sections(figures, sites, sites_error))
-    if is_active and (now := state.render_activity(figures, sites)):
-        parts.insert(0, ("now", "Now", now))
+    parts = list(_list_sections(figures, sites, sites_error, is_active))
     body = [
         state.render(figures, steps, buttons, is_active=is_active),
         _render_answers(figures),
@@ -83,12 +82,18 @@ def _render_answers(figures: ReportData) -> Raw:
 
 
 def _list_sections(
-    figures: ReportData, sites: Sequence[SiteView], sites_error: str
+    figures: ReportData, sites: Sequence[SiteView], sites_error: str, is_active: bool
 ) -> Iterator[tuple[str, str, Raw]]:
     """The id, title and content of each section."""
     training = figures.training
+    now = activity.describe(training, figures.records, None, sites) if is_active else None
+    if now is not None:
+        yield "now", "Now", state.render_activity(training, now)
     if sites:
-        yield "sites", "Sites", sites_section.render(sites, has_ended=training.status.terminal)
+        # A site's activity is stored less often than its tasks, so it could contradict them.
+        has_tasks, has_ended = now is not None and bool(now.rows), training.status.terminal
+        table = sites_section.render(sites, has_ended=has_ended, shows_activity=not has_tasks)
+        yield "sites", "Sites", table
     elif sites_error:
         yield "sites", "Sites", widgets.notice(widgets.prose(sites_error), tone="warn")
     if training.spec.only_evaluates:

@@ -117,6 +117,7 @@ def render_participants(figures: ReportData) -> Raw:
     score = f"; {figures.score} is from the participant's latest evaluation of a global model"
     notes = f"{note}{score if figures.score else ''}."
     legend = markup.element("div", class_="legend strip", id="strip-legend", data_keep=True)
+    headers, rows = markup.drop_empty_columns(headers, rows)
     table = markup.table("table-who", "Current and former participants", headers, rows, notes)
     return markup.join([legend, table])
 

@@ -27,15 +27,17 @@ _TONES: dict[str, Tone] = {
 }
 
 
-def render(sites: Sequence[SiteView], *, has_ended: bool) -> Raw:
+def render(sites: Sequence[SiteView], *, has_ended: bool, shows_activity: bool = True) -> Raw:
     """Sites that need attention come first. After the training, none needs a connection."""
     headers, texts = sites_table.tabulate(sites, None, of_one_training=True)
     found = [dict(zip(headers, row, strict=True)) for row in texts]
     found.sort(key=lambda row: (row["consent"] == "Given", row["state"] == "Connected"))
-    rows = [[_render_cell(row[name], name, has_ended) for name in _HEADERS] for row in found]
+    columns = [name for name in _HEADERS if shows_activity or name != "activity"]
+    rows = [[_render_cell(row[name], name, has_ended) for name in columns] for row in found]
+    headers, rows = markup.drop_empty_columns([_HEADERS[name] for name in columns], rows, "-")
     connected = sum(view.state == "Connected" for view in sites)
     caption = f"{connected} of {len(sites)} connected"
-    table = markup.table("table-sites", caption, list(_HEADERS.values()), rows)
+    table = markup.table("table-sites", caption, headers, rows)
     problems = widgets.bullets(map(widgets.prose, sites_table.list_problems(sites)))
     if has_ended and problems:
         problems = markup.collapsible("Why sites are not connected", problems, key="site-problems")

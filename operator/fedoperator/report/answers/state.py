@@ -9,7 +9,6 @@ from fedoperator.report import activity, markup, widgets
 from fedoperator.report.answers.next_steps import Step
 from fedoperator.report.markup import Cell, Raw, element
 from fedoperator.report.page_data import ReportData
-from fedoperator.report.sites_table import SiteView
 from fedoperator.report.widgets import Tone
 from fedoperator.rounds import contributions, round_warnings
 
@@ -97,12 +96,9 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
     return markup.join([notice, _render_warnings(figures)])
 
 
-def render_activity(figures: ReportData, sites: Sequence[SiteView]) -> Raw:
-    """The open tasks, each with a bar. It is empty if the training has ended or is suspended."""
-    training = figures.training
-    if (view := activity.describe(training, figures.records, None, sites)) is None:
-        return Raw()
-    rows = []
+def render_activity(training: Training, view: activity.View) -> Raw:
+    """The open tasks, each with a bar."""
+    rows: list[list[Cell]] = []
     for row in view.rows:
         name, role, stage, steps, *others = row.cells
         bar = None if row.share is None else widgets.bar(row.share, 1, f"Progress of {name}")
@@ -114,6 +110,7 @@ def render_activity(figures: ReportData, sites: Sequence[SiteView]) -> Raw:
         f"As of {known.updated_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC." if known else "",
     ]
     headers = [header.capitalize() for header in activity.HEADERS]
+    headers, rows = markup.drop_empty_columns(headers, rows)
     text = "; ".join(filter(None, [view.headline, view.end]))
     return markup.join(
         [
