@@ -127,9 +127,12 @@ def run(options: RunOptions) -> int:
         training, local_spec = _prepare(options, machine, suspension, old)
         gateway = GatewayProcess(folder, options.gateway, keys) if options.gateway else None
         given = Manifest(options.document, list(options.sites))
+        awaits_sites = gateway is not None and old is None and invited_sites.is_incomplete(given)
         if gateway is not None:
             cleanup.callback(gateway.stop, should_kill=lambda: False)
-            if old is None and invited_sites.is_incomplete(given):
+            if awaits_sites:
+                if options.ui:  # joining may take days
+                    print(cleanup.enter_context(page_server.serve(folder)), flush=True)
                 if isinstance(joined := _wait_for_invited(options, gateway), int):
                     return joined
                 given, options = joined, replace(options, document=joined.training)
@@ -143,7 +146,7 @@ def run(options: RunOptions) -> int:
         suspension.record()
         executor = Executor(folder, machine, options.jobs, gateway)
         executor.recover()
-        if options.ui:
+        if options.ui and not awaits_sites:
             print(cleanup.enter_context(page_server.serve(folder)), flush=True)
         output = console.create(quiet=options.quiet)
         executor.warn = suspension.warn = output.warn

@@ -59,6 +59,9 @@
 
   function show(html) {
     const fresh = new DOMParser().parseFromString(html, "text/html");
+    // The report that follows the wait for sites has other scripts, which only a reload runs.
+    const policyOf = (page) => page.querySelector("meta[http-equiv]").content;
+    if (policyOf(fresh) !== policyOf(document)) return location.reload();
     const focused = document.activeElement;
     document.title = fresh.title;
     patch(document.body, fresh.body);

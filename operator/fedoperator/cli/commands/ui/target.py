@@ -1,6 +1,7 @@
 """Finds out whether --out or -n means a site, a coordinator, or both."""
 
 import argparse
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -15,6 +16,7 @@ from fedoperator.owner.actions import Actions
 from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.state import reader
+from fedoperator.runtime.gateway.gateway_process import KEYS_FILE
 from fedoperator.runtime.run_directory import RunDir
 
 
@@ -55,7 +57,8 @@ def resolve(options: argparse.Namespace) -> Target:
     if options.namespace is not None:
         raise UsageError("--out is for a directory and -n for a cluster; leave out one of them")
     root = options.out.resolve()
-    if training_reader.is_run_dir(str(root)):
+    # A run that waits for invited sites has their keys, but no training yet.
+    if training_reader.is_run_dir(str(root)) or os.path.isfile(root / KEYS_FILE):
         source = training_reader.LocalSource(RunDir(root), str(options.out))
         return Target(trainings=Trainings(source))
     if folder_kinds.is_copy(root):

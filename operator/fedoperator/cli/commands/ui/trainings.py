@@ -9,9 +9,10 @@ from fedoperator.client.training_reader import (
     LocalSource,
     Source,
     TrainingNotFoundError,
+    is_run_dir,
 )
 from fedoperator.common.errors import UsageError
-from fedoperator.report import page, training_list
+from fedoperator.report import joining_page, page, training_list
 from fedoperator.report.forms import Live
 
 
@@ -23,9 +24,12 @@ class Trainings:
     _sources: dict[str, Source] = field(default_factory=dict)
 
     def render_list(self, live: Live) -> str:
-        """The namespace's list. A local run has only its report."""
+        """The namespace's list. A local run has only its report, or its sites until they join."""
         place = self.place
         if isinstance(place, LocalSource):
+            has_begun = is_run_dir(str(place.folder.root))
+            if not has_begun and (sites := site_reader.read_folder(place.folder)):
+                return joining_page.render(sites, live)
             return self.render_report(live, place.get_training().name)
         trainings, problems = [], []
         for found in place.list(place.resource_path()):
