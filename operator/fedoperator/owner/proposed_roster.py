@@ -77,6 +77,9 @@ def _check(consent: Consent, site: Site) -> "tuple[RosterReview, Roster] | None"
         fingerprint=credentials.format_fingerprint(roster.fingerprint),
         name=own.name,
         others=[name for name in roster.keys if name != own.name],
+        holders=roster.holders,
+        minimum=roster.minimum,
+        colluders=roster.colluders,
         terms=list(filter(None, roster_text.describe_roster(roster, width=10**6))),
         changes=list(roster_text.describe_differences(old, roster)) if old else [],
     )

@@ -1,9 +1,13 @@
 """An invited owner reads a request, accepts its roster, and allows it."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
 from fedoperator.common.errors import UsageError
+from fedoperator.owner.page import roster as roster_card
+from fedoperator.owner.page.values import RosterReview
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.records.consent import prompt, specs
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
@@ -79,6 +83,29 @@ def test_an_allowed_request_still_needs_the_digits_and_the_confirmation(site):
     assert "Nothing waits" in page.read()
 
 
+def test_the_roster_is_summed_up_and_its_full_terms_are_folded(site):
+    site.consents.check(invite(site), NOW)
+    card = OwnerPage(site.root).render().partition(f'id="roster-{NAME}"')[2]
+    summary, _, folded = card.partition("<form")[0].partition("<details")
+    for part in ("hospital-a (your site), beta and gamma", "at least 3 updates", "all but 1 of"):
+        assert part in summary
+    assert "beta and gamma hold the keys" in summary
+    assert "variance" not in summary
+    assert "variance" in folded
+
+
+@pytest.mark.parametrize(
+    ("holders", "warning"),
+    [((), "sees each of your updates"), (("a", "b", "c"), "can read single updates")],
+)
+def test_the_summary_of_a_roster_does_not_fold_away_weak_sealing(holders, warning):
+    review = RosterReview(name="a", others=["b", "<c>"], holders=holders, minimum=3)
+    summary = roster_card.render(review, NAME, None).partition("<details")[0]
+    assert warning in summary
+    assert "noise" not in summary
+    assert "<c>" not in summary
+
+
 def test_a_refused_roster_has_no_form_and_no_fingerprint(site):
     site.allow(work := invite(site, is_swapped=True))
     page = OwnerPage(site.root)
@@ -88,6 +115,23 @@ def test_a_refused_roster_has_no_form_and_no_fingerprint(site):
         assert digits not in page.render()
     consent = site.consents.read(NAME)
     assert work.task.roster not in "".join(prompt.format_request(consent, consent.spec, "the site"))
+
+
+@pytest.mark.parametrize("others", [1, 7])
+def test_the_sites_own_folder_is_suggested_first_and_the_pooled_table_last(site, others):
+    site.consents.check(a_ticket_recipe(), NOW)
+    pooled = write_tickets(site.root.parent)
+    (pooled / "data").mkdir()
+    clinics = [write_tickets(pooled / "data" / f"clinic-{n}") for n in range(others)]
+    own = write_tickets(pooled / "data" / "hospital-a")
+    offered = re.findall('data-fill="[^"]*">([^<]*)<', OwnerPage(site.root).render())
+    assert offered == [str(folder) for folder in (own, *clinics, pooled)][:5]
+
+
+def test_a_site_without_any_request_is_told_when_it_will_be_asked(site):
+    assert "all invited sites have joined" in OwnerPage(site.root).read()
+    site.allow(a_ticket_recipe())
+    assert "have joined" not in OwnerPage(site.root).read()
 
 
 def test_a_copy_of_a_file_is_refused_unless_a_column_tells_people_apart(site, tmp_path):

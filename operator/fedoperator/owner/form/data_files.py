@@ -80,20 +80,28 @@ def inspect(consent: Consent, spec: ConsentSpec, *, is_cached: bool = False) -> 
     return (_read if is_cached else _read.__wrapped__)(json.dumps(request), stamps)
 
 
-def suggest_folders(command: RecipeCommand, starts: Iterable[Path], own: Path) -> list[str]:
-    """The nearest folders below `starts` with the recipe's files, outside the agent's `own`."""
+def suggest_folders(
+    command: RecipeCommand, starts: Iterable[Path], own: Path, participant: str
+) -> list[str]:
+    """The folders below `starts` with the recipe's files, outside the agent's `own`.
+
+    One that is named after the participant comes first, and then the nearest. One that contains
+    other matches comes last, because it probably has the pooled table that they were split from.
+    """
     patterns = [pattern.partition("/")[0] for pattern in list_patterns(command)]
-    queue, seen, found = deque(starts), {own}, list[str]()
-    while queue and len(seen) < _MAX_FOLDERS and len(found) < _MAX_SUGGESTIONS:
+    queue, seen, found = deque(starts), {own}, list[Path]()
+    while queue and len(seen) < _MAX_FOLDERS:
         if (folder := queue.popleft()) in seen:
             continue
         seen.add(folder)
         entries = _list_entries(folder)
         names = [path.name for path in entries if path.suffix != ".py"]
         if patterns and all(fnmatch.filter(names, pattern) for pattern in patterns):
-            found.append(str(folder))
+            found.append(folder)
         queue.extend(filter(os.path.isdir, entries))
-    return found
+    parents = {parent for folder in found for parent in folder.parents}
+    found.sort(key=lambda folder: (folder.name.lower() != participant, folder in parents))
+    return [str(folder) for folder in found[:_MAX_SUGGESTIONS]]
 
 
 def _list_entries(folder: Path) -> list[Path]:

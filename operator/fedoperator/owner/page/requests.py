@@ -17,6 +17,10 @@ from fedtrain.contract import explain_overlap
 
 _USUAL_DELTA = 1e-5
 _TRUST = "This relies on an honest program, because fedtrain cannot see all that a program does."
+_NOT_ASKED = (
+    "Nothing waits for your answer yet. You will be asked here once the coordinator's training "
+    "begins, which is after all invited sites have joined."
+)
 _SETTINGS = (
     "The coordinator can change the values of its parameters, such as the number of epochs, "
     "without asking you, so this page does not list them as changes."
@@ -38,9 +42,10 @@ def render(site: SitePage, live: Live | None) -> Raw:
     waiting = [_render_request(site, request, live) for request in site.waiting]
     refused = [_render_request(site, request, live) for request in site.refused]
     title = f"Requests that you have refused ({len(refused)})"
+    empty = _NOT_ASKED if site.is_new else "Nothing waits for your answer."
     return join(
         [
-            *(waiting or [element("p", "Nothing waits for your answer.", class_="empty")]),
+            *(waiting or [element("p", empty, class_="empty")]),
             markup.collapsible(title, *refused, key="refused") if refused else None,
         ]
     )

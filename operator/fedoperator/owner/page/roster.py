@@ -1,11 +1,14 @@
 """The card on which an owner compares a proposed roster with the other members, and accepts it."""
 
+from collections.abc import Iterator
+
 from fedoperator.common.formatting import join_names
 from fedoperator.owner.page.values import RosterReview, SitePage
 from fedoperator.report import forms, markup, widgets
 from fedoperator.report.forms import Field, Live
 from fedoperator.report.markup import Raw, element, join
 from fedoperator.report.widgets import paragraph
+from fedtrain.contract import judge_sealing
 
 _WHY = (
     "The roster lists the members and their keys. It came through the coordinator, so call the "
@@ -20,10 +23,11 @@ def render(roster: RosterReview, name: str, live: Live | None) -> Raw:
         why = element("p", widgets.prose(roster.refusal), class_="sentence")
         return widgets.notice(title, why, tone="bad", key=key)
     others = join_names(roster.others, len(roster.others))
+    terms = element("div", *map(paragraph, roster.terms), class_="terms")
+    full = markup.collapsible("The roster's full terms", terms, key=f"roster-terms-{name}")
     facts = [
-        ("Other members", others),
+        ("What you accept", join([*map(paragraph, _summarize(roster)), full])),
         ("What has changed", widgets.bullets(roster.changes)),
-        ("Terms", element("div", *map(_render_term, roster.terms), class_="terms")),
         ("Read this out", _render_digits(roster) if live else None),
     ]
     fields = [
@@ -56,8 +60,25 @@ def hide_claims(body: Raw, site: SitePage) -> Raw:
     return body
 
 
-def _render_term(line: str) -> Raw:
-    return widgets.bullets([line[2:]]) if line.startswith("- ") else paragraph(line)
+def _summarize(roster: RosterReview) -> Iterator[str]:
+    """A sentence each about the members, the key holders, and whom the owner must trust."""
+    members = [f"{roster.name} (your site)", *roster.others]
+    yield f"The members are {join_names(members, len(members))}."
+    if not roster.holders:
+        yield "There are no key holders, so the coordinator sees each of your updates."
+        return
+    yield (
+        f"The members {join_names(roster.holders, len(roster.holders))} hold the keys, and open "
+        f"only a sum of at least {roster.minimum} updates."
+    )
+    if roster.colluders is None:
+        yield judge_sealing(roster.holders).explain()
+    else:
+        yield (
+            "With shared noise, your privacy limit holds only if one key holder is honest, and "
+            f"all but {roster.colluders} of the other members add their noise, keep their keys "
+            "from the coordinator and do not pry into your data."
+        )
 
 
 def _render_digits(roster: RosterReview) -> Raw:

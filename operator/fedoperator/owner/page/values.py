@@ -48,6 +48,7 @@ class RosterReview:
     Args:
         name: The site's own name in it, which the owner reads out with the fingerprint.
         others: The members who must each confirm their name and the same fingerprint.
+        holders, minimum, colluders: Those of the `Roster`, which `terms` explains in full.
         changes: How it differs from the roster that the site has accepted before.
     """
 
@@ -55,6 +56,9 @@ class RosterReview:
     fingerprint: str = ""
     name: str = ""
     others: Sequence[str] = ()
+    holders: Sequence[str] = ()
+    minimum: int = 0
+    colluders: int | None = None
     terms: Sequence[str] = ()
     changes: Sequence[str] = ()
 
@@ -290,6 +294,7 @@ class SitePage:
     Args:
         place: The agent's folder or namespace, in words.
         is_stopped: Whether the agent is known not to run.
+        is_new: Whether the site has never had a request.
         gaps: What cannot be read, and why.
         copied: On a cluster, when everything but the consents was read.
         outcomes, log: None if they cannot be read.
@@ -299,6 +304,7 @@ class SitePage:
     place: str
     now: datetime
     is_stopped: bool = False
+    is_new: bool = False
     gaps: Sequence[str] = ()
     copied: datetime | None = None
     waiting: Sequence[Request] = ()

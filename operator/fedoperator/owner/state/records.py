@@ -87,7 +87,9 @@ def describe_site(
     )
     page = _describe_consents(describer, history)
     page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(snapshot))
-    page = replace(page, is_stopped=page.is_stopped and not is_copy)
+    page = replace(
+        page, is_stopped=page.is_stopped and not is_copy, is_new=page.is_new and not is_copy
+    )
     exposures = {uid: entry.exposure for uid, entry in history.items()}
     if known is not None:
         names = dict(_list_names(snapshot, history))
@@ -134,11 +136,13 @@ def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> Si
         assert site.folder is not None
         short, place = site.folder.root.name, f"the folder {site.folder.root}"
     participants = sorted({consent.name.partition(".")[2] for consent in snapshot.consents})
+    has_request = any(consent.status.asked is not None for consent in snapshot.consents)
     return SitePage(
         name=escape.line(join_first(participants, 3) or short),
         place=escape.line(place),
         now=datetime.now(UTC),
         is_stopped=site.is_stopped,
+        is_new=not (has_request or snapshot.errors or history),
         waiting=waiting,
         refused=refused,
         running=running,

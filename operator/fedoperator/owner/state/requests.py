@@ -125,11 +125,12 @@ class Describer:
         """The request's roster, if the owner has yet to accept it."""
         if (found := proposed_roster.review(consent, self.site)) is None:
             return None
-        return RosterReview(
+        return replace(
+            found,
             refusal=escape.line(found.refusal),
-            fingerprint=found.fingerprint,
             name=escape.line(found.name),
             others=[escape.line(one) for one in found.others],
+            holders=[escape.line(one) for one in found.holders],
             terms=[escape.line(one) for one in found.terms],
             changes=[escape.line(one) for one in found.changes],
         )
@@ -172,7 +173,9 @@ class Describer:
         if found is None or found.unmatched:
             scripts = (consent.status.context or RequestContext()).scripts_folder
             starts = [Path(one) for one in (data.value, scripts, folder.root.parent) if one]
-            data = replace(data, choices=data_files.suggest_folders(command, starts, folder.root))
+            participant = consent.name.partition(".")[2]
+            choices = data_files.suggest_folders(command, starts, folder.root, participant)
+            data = replace(data, choices=choices)
         return replace(form, fields=[data, *fields])
 
     def describe_running(self, consent: Consent, *, is_suspended: bool) -> Running:
