@@ -53,11 +53,12 @@ def test_both_studies_count_towards_one_limit_although_their_trainings_look_alik
     alone = sites[0].known.epsilon(1e-5)
     spend(sites[1])
     assert alone < sites[0].known.epsilon(1e-5) == sites[1].known.epsilon(1e-5) <= 4
+    privacy("limit", 3.6)  # it leaves room after one of these trainings, but not after both
     for site in sites:
-        with pytest.raises(DataError, match="limit of epsilon 4"):
+        with pytest.raises(DataError, match=r"limit of epsilon 3\.6"):
             site.train(site.start(budget=WHOLE, uid="0" * 8))
         site.end_tasks()
-    assert [len(read_entries(site.root, "limit set")) for site in sites] == [1, 1]
+    assert [len(read_entries(site.root, "limit set")) for site in sites] == [2, 2]
 
 
 def test_a_limit_holds_for_a_study_that_is_joined_later_and_also_in_a_named_ledger():

@@ -80,6 +80,21 @@ def test_hosted_participants_a_smaller_quorum_and_a_training_without_a_budget_do
     assert five_sites(**change).training.status.round == 1
 
 
+def test_a_yes_from_before_a_withdrawal_does_not_count():
+    cluster = five_sites()
+    cluster.report("coast", "Withdrawn", ready=True)
+    assert cluster.settle().training.status.reason == "ConsentRefused"
+
+
+def test_a_quorum_also_waits_for_its_key_holders():
+    privacy = PRIVACY | {"roster": "a" * 32, "keyHolders": ["north", "coast"]}
+    sealing = {"strategy": {"normBound": 1}, "weight": {"by": "Uniform"}}
+    cluster = five_sites(minimum=3, privacy=privacy, **sealing)
+    assert cluster.training.status.message.endswith("two key holders are ready; away: coast")
+    cluster.report("coast", ready=False)
+    assert cluster.settle().training.status.round == 1
+
+
 def test_a_connected_older_agent_is_ready_and_a_started_training_never_waits():
     cluster = five_sites()
     cluster.sites["coast"] = SiteStatus(state="Connected")

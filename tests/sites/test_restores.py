@@ -7,8 +7,10 @@ import pytest
 
 from benchmarks.harness.coordinator import until
 from fedoperator.cli.main import main
+from fedoperator.protocol.offers import Progress
 from fedoperator.runtime.gateway import site_status_file
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import actions
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.gateway.site_records import SiteRecords
 from fedoperator.sites.records import account, restores
@@ -49,13 +51,37 @@ def test_a_snapshot_cannot_set_the_gateway_back_and_a_restored_gateway_raises_no
     assert exchange(tokens, gateway)
 
 
+def test_the_token_that_the_gateway_has_is_never_forgotten(tmp_path, monkeypatch):
+    monkeypatch.setattr(restores, "_KEPT_TOKENS", 3)
+    tokens = Tokens(tmp_path)
+    tokens.compare(LOST)
+    for _ in range(5):
+        tokens.renew()
+    assert not tokens.compare(LOST)
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "draws"),
+    [
+        (None, "ConsentMissing", False),
+        ("", "ConsentMissing", True),
+        (None, "ConsentRefused", True),
+        ("ConsentRefused", "ConsentRefused", False),
+        ("ConsentMissing", "", False),
+    ],
+)
+def test_only_the_end_of_a_consent_draws_a_token_and_only_once(before, now, draws):
+    reported = None if before is None else Progress(reason=before)
+    assert actions._ends_consent(reported, Progress(reason=now)) == draws
+
+
 def test_a_new_folder_has_lost_nothing_but_one_from_before_0_5_may_have(site, tmp_path):
     assert not Tokens(tmp_path).compare(LOST)
     site.allow(offer())
     assert Tokens(site.root).compare(LOST)
 
 
-def test_yes_does_not_confirm_and_one_answer_does(site):
+def test_only_the_owner_confirms_and_only_the_training_that_they_answer(site):
     site.allow(offer())
     Tokens(site.root).compare(LOST)
     eager = FileConsentStore(site.root / "consents", allow_all=True)
@@ -65,7 +91,8 @@ def test_yes_does_not_confirm_and_one_answer_does(site):
     assert "restore from a backup" in page.read()
     page.press("allow")
     assert not eager.check(offer(), NOW).blockers
-    assert not eager.check(offer(training="other"), NOW).blockers
+    assert eager.check(offer(training="other"), NOW).lacks_consent
+    assert eager.check(offer(uid="5f0c1d2e-0000"), NOW).lacks_consent
 
 
 def test_a_restore_that_one_membership_notices_holds_the_others():

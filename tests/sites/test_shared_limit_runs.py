@@ -48,7 +48,7 @@ spec:
   pods: Resident
   privacy: {{budget: {{epsilon: 3, delta: 0.00001}}}}
   trainer: {{image: none, command: [python, train.py]}}
-  participants: [{{name: {name}}}]
+  participants: [{{name: {name}, scratch: {{claimName: scratch}}}}]
 """
 
 

@@ -16,10 +16,11 @@ from fedoperator.rounds.observed import SITE_AWAY, Problem
 POLL_INTERVAL = timedelta(seconds=2)
 """How often a waiting training reads the status of its sites, which nothing watches."""
 
+_NOT_READY = "SiteNotReady"
 _STATES = {
     "ConsentMissing": "waiting for consent",
     "ConsentRefused": "refused",
-    "SiteNotReady": "not ready",
+    _NOT_READY: "not ready",
     SITE_AWAY: "away",
 }
 _MAX_NAMES = 10
@@ -44,14 +45,18 @@ def find_blocker(context: Context) -> Problem | None:
             if reason := _explain(context, participant.name, site):
                 waiting[reason].append(participant.name)
     ready = len(spec.participants) - sum(map(len, waiting.values()))
-    if ready >= spec.quorum.minimum:
+    # A key holder opens sums even if its own limit keeps it from training.
+    absent = {name for reason in waiting.keys() - {_NOT_READY} for name in waiting[reason]}
+    lacks_holders = bool(spec.key_holders) and len(set(spec.key_holders) - absent) < 2
+    if ready >= spec.quorum.minimum and not lacks_holders:
         return None
     reasons = [reason for reason in _STATES if reason in waiting]
     names = [f"{_STATES[reason]}: {join_first(waiting[reason], _MAX_NAMES)}" for reason in reasons]
     count = f"{ready} of {pluralize(spec.quorum.minimum, 'participant')}"
-    message = (
-        f"nobody spends privacy budget until the quorum is ready ({count}); {'; '.join(names)}"
-    )
+    awaited = f"the quorum is ready ({count})"
+    if ready >= spec.quorum.minimum:
+        awaited = "two key holders are ready"
+    message = f"nobody spends privacy budget until {awaited}; {'; '.join(names)}"
     return Problem(reason=reasons[0], message=message)
 
 
@@ -62,9 +67,7 @@ def _explain(context: Context, participant: str, site: SiteStatus) -> str:
     if not site.reports_readiness:
         return ""
     record = site.find_training(context.training.uid)
-    if record is not None and (record.ready or {}).get(participant):
-        return ""
     consent = None if record is None else record.consents.get(participant)
-    if consent in ("Refused", "Withdrawn"):
-        return "ConsentRefused"
-    return "SiteNotReady" if consent == "Given" else "ConsentMissing"
+    if record is not None and consent == "Given":
+        return "" if (record.ready or {}).get(participant) else _NOT_READY
+    return "ConsentRefused" if consent in ("Refused", "Withdrawn") else "ConsentMissing"

@@ -41,7 +41,7 @@ def describe_work(examples: Path) -> dict[str, dict[str, Any]]:
                 is_possible = key.participant in training.spec.by_name or key.role is Role.EVALUATE
                 if workload.trainer is not None and is_possible:
                     offer = Offer.from_workload(workload)
-                    asked = Consent(name=consent_name(offer)).with_request(offer, NOW, ["new"])
+                    asked = Consent(name=consent_name(offer)).with_request(offer, NOW, [])
                     consent = allow_spec(asked, NOW + timedelta(days=1)).to_dict()
                     entry |= {"offer": offer.to_document(), "consent": consent}
                 work[f"{file.relative_to(examples)} {key.role} {key.participant}"] = entry

@@ -1,6 +1,7 @@
 """Carries out the `NextStep` of a task: reports its progress, and starts, stops or uploads it."""
 
 import json
+import time
 from functools import partial
 
 from fedoperator.common.formatting import format_bytes
@@ -15,6 +16,7 @@ from fedoperator.sites.agent.request_errors import REPORTS, RETRY_DELAY, track_r
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.steps import (
+    CONSENT_MISSING,
     CONSENT_REFUSED,
     CONSENT_WITHDRAWN,
     UPLOADED,
@@ -68,15 +70,27 @@ def _report_progress(agent: Agent, offer_id: str, progress: Progress) -> None:
         agent.terminal.set_status(REPORTS, "")
         record = agent.records[offer_id]
         if record.reported != UPLOADED:  # the upload may have overtaken this report
-            record.reported = progress
+            record.reported, record.reported_at = progress, time.monotonic()
+            record.drawn_for = None
 
     if agent.requests.can_start(offer_id):
-        ends_consent = progress.reason in (CONSENT_REFUSED, CONSENT_WITHDRAWN)
-        if ends_consent and (problem := agent.renew_token()):  # the report must go out anyway
-            agent.terminal.set_status(REPORTS, problem.message)
+        record = agent.records[offer_id]
+        if _ends_consent(record.reported, progress) and record.drawn_for != progress:
+            record.drawn_for = progress
+            if problem := agent.renew_token():  # the report must go out all the same
+                agent.log(problem.message)
         body = json.dumps(progress.to_report()).encode()
         future = agent.client.start_write("offers", offer_id, body=body)
         track_request(agent, offer_id, future, on_stored)
+
+
+def _ends_consent(before: Progress | None, progress: Progress) -> bool:
+    """Whether a report tells of a refusal, a withdrawal or a deleted consent for the first time."""
+    answers = (CONSENT_REFUSED, CONSENT_WITHDRAWN)
+    if before is not None and before.reason == progress.reason:
+        return False
+    had_consent = before is not None and before.reason not in (*answers, CONSENT_MISSING)
+    return progress.reason in answers or (had_consent and progress.reason == CONSENT_MISSING)
 
 
 def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:

@@ -4,6 +4,7 @@ A request never becomes a task: its only steps are to ask and to report the answ
 whether the first task could start. A private training waits for that; see `rounds.readiness`.
 """
 
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
@@ -14,6 +15,9 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import SITE_NOT_READY, Action, NextStep, TaskState, next_step
 from fedoperator.sites.records.consent.coverage import consent_name
+
+_REPEAT_INTERVAL = 30.0
+"""Seconds after which a private training gets the answer again, since a gateway can lose it."""
 
 
 def select(listing: Listing) -> dict[str, OfferedTask]:
@@ -38,11 +42,14 @@ def advance(agent: Agent, requests: Mapping[str, OfferedTask]) -> None:
         offer = request.offer
         assert offer is not None
         decision = agent.consents.check(offer, datetime.now(UTC))
+        record, notice = agent.records[name], (agent.trainings or {}).get(offer.task.uid)
+        is_awaited = offer.task.budget is not None and notice is not None and notice.round == 0
+        is_due = is_awaited and time.monotonic() - record.reported_at > _REPEAT_INTERVAL
         state = TaskState(
             offered=request,
             blockers=decision.blockers,
             is_refused=decision.is_final,
-            reported=agent.records[name].reported,
+            reported=None if is_due else record.reported,
         )
         if state.blockers:
             step = next_step(state)

@@ -35,6 +35,8 @@ class TaskRecord:
 
     Args:
         reported, problem, setback: As in `TaskState`.
+        reported_at: When the gateway last confirmed `reported`, in monotonic seconds.
+        drawn_for: The report for which a token was last drawn, so that its retries draw none.
         unrecorded: Why the audit log or the consent cannot be written, so that the output waits.
         finishing: The name of the earlier model that the task last began to finish.
         has_fetched: Whether this process has downloaded the task's model or update set.
@@ -46,6 +48,8 @@ class TaskRecord:
     """
 
     reported: Progress | None = None
+    reported_at: float = 0.0
+    drawn_for: Progress | None = None
     problem: Problem | None = None
     setback: str = ""
     unrecorded: Problem | None = None

@@ -69,7 +69,10 @@ class Tokens:
         return [word for word in words if is_token(word)]
 
     def _write(self, tokens: list[str]) -> None:
-        write_atomic(self._root / _TOKENS_FILE, "\n".join(tokens[-_KEPT_TOKENS:]), durable=True)
+        kept = tokens[-_KEPT_TOKENS:]
+        if self._heard in tokens and self._heard not in kept:
+            kept.insert(0, str(self._heard))
+        write_atomic(self._root / _TOKENS_FILE, "\n".join(kept), durable=True)
 
 
 def read_last(root: Path) -> str | None:

@@ -257,11 +257,8 @@ class FileConsentStore(ConsentFolder):
     def _require_no_owner(self, consent: Consent, spec: ConsentSpec) -> None:
         """Raise UsageError if --yes cannot answer, and tell the owner why, once."""
         reasons = other_limits.describe(self.folder.parent, consent, spec)
-        if restore := (consent.status.context or RequestContext()).restore:
-            is_revived = any(one.reason == Reason.RESTORED for one in consent.status.blockers)
-            answers = (one.spec.shown for one in self.read_all().values() if one)
-            if is_revived or not any(shown and shown.restore == restore for shown in answers):
-                reasons.append(shown_request.RESTORE_WARNING)
+        if shown_request.follows_restore(consent) or _is_new_since_restore(consent, spec):
+            reasons.append(shown_request.RESTORE_WARNING)
         if not reasons:
             return
         message = f"--yes does not answer {consent.name}. {' '.join(reasons)}"
@@ -310,3 +307,10 @@ def _with_scripts(consent: Consent, scripts: SiteScripts) -> Consent:
         has_unchecked_scripts=None if found.is_complete else True,
     )
     return consent.with_status(asked=asked.replace(scripts=dict(found.digests)), context=context)
+
+
+def _is_new_since_restore(consent: Consent, spec: ConsentSpec) -> bool:
+    """After a restore, any training may be one whose refusal was lost."""
+    confirmed = consent.spec.allow and consent.spec.allow.training
+    is_new = spec.allow is not None and spec.allow.training != confirmed
+    return is_new and (consent.status.context or RequestContext()).restore is not None
