@@ -255,11 +255,11 @@ def test_the_table_colors_every_phase_and_links_to_each_training():
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_the_pages_fit_grafanas_schema(page):
     document = json.loads(page.read_text())
-    assert list(grafana_schema.list_uncovered(document)) == []
+    assert list(grafana_schema.find_violations(document)) == []
     stat = next(panel for panel in document["panels"] if panel["type"] == "stat")
     stat["options"] |= {"colorMode": "loud", "colour": "red"}
     stat["gridPos"]["w"] = "wide"
-    assert len(list(grafana_schema.list_uncovered(document))) == 3
+    assert len(list(grafana_schema.find_violations(document))) == 3
 
 
 def test_the_row_for_gpus_and_pods_shows_only_those_of_the_training(promtool, tmp_path):

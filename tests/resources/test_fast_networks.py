@@ -61,7 +61,8 @@ def test_an_annotation_with_another_purpose_is_refused(key):
     assert {problem.reason for problem in problems} == {"NotAllowed"}
     assert all(f"spec.trainer.podAnnotations: {key}" in problem.message for problem in problems)
     given = SiteTrainer.model_validate({"podAnnotations": {key: "a"}})
-    assert key in list(ChartSettings(has_fast_networks=True).find_refused(given))[-1]
+    *_, blocker = ChartSettings(has_fast_networks=True).find_refused(given)
+    assert key in blocker.details[-1]
 
 
 @pytest.mark.apiserver
