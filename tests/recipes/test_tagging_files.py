@@ -11,6 +11,7 @@ import unicodedata
 import pytest
 
 from fedoperator.sites.records.trial.findings import describe_records
+from fedtrain.contract.record_counts import find_facts
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions, prepare_splits
 from fedtrain.recipes.token_classification.encoder import TagEncoder
@@ -325,7 +326,7 @@ def test_a_document_without_an_id_is_one_person_also_in_a_copy_and_when_held_out
 def test_the_log_warns_if_sentences_count_as_people_or_a_whole_file_as_one(load):
     load("a.conll", "# patient = 7\na O\n\nb O\n\nc O\n\n" + UNNAMED.format("d"), **PRIVATE)
     assert load.people == [0, 1, 2, 3, 3]
-    assert "2 sentences" in describe_records(load.log, None, private=True, shares_noise=True)[1]
+    assert "2 sentences" in list_warnings(load.log)[0]
     load("a.conll", UNNAMED.format("a"), **PRIVATE)
     assert any("a single document" in line for line in load.log)
 
@@ -336,7 +337,7 @@ def letters(key, ids=(7, 8, 7), style="below"):
 
 def list_warnings(log):
     log = [line for line in log if "has an entity" not in line]  # These files have only O.
-    found = describe_records(log, None, private=True, shares_noise=True)
+    found = describe_records(list(map(find_facts, log)), None, private=True, shares_noise=True)
     return [line for line in found if line.startswith("Warning")]
 
 

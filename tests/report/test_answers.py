@@ -49,6 +49,12 @@ def list_steps(training: Training, *more: Any, **options: Any) -> list[str]:
     return [f"{step.who} {step.what}" for step in next_steps.decide(training, *more, **options)]
 
 
+@pytest.mark.parametrize("reason", ["ConsentRefused", "SiteNotReady", "SiteAway"])
+def test_the_wait_for_a_quorum_of_sites_is_not_blamed_on_the_coordinator(reason: str) -> None:
+    (step,) = list_steps(a_training(spec=AT_SITES, phase="Blocked", reason=reason), [], [])
+    assert step.startswith("A data owner whom the status names ")
+
+
 def test_everybody_who_must_act_is_named() -> None:
     training = a_training(spec=AT_SITES, phase="Blocked", reason="ConsentMissing")
     records = waiting(north="ConsentMissing", south="SiteAway", west="ConsentMissing")

@@ -126,6 +126,8 @@ def _list_fixes(
     if training.status.phase == "Blocked" and not causes:
         if training.status.reason == "ConsentMissing":
             return [Step("The data owners", _ANSWER)]
+        if what := _OF_OWNER.get(training.status.reason):  # no task exists before the quorum
+            return [Step("A data owner whom the status names", what)]
         return [Step(COORDINATOR, f"must fix the problem {training.status.reason}".rstrip())]
     return _merge(causes)
 
