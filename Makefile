@@ -17,7 +17,8 @@ RUN = PATH="$(VENV)/bin:$$PATH"
 
 .PHONY: help
 help: ## Show this help
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / {print "\n" substr($$0, 5) ":"} \
+		/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Prints a line every 10 seconds while a command runs that has no progress of its own.
 WHILE = $(PYTHON) examples/waiting.py
@@ -28,6 +29,7 @@ PREPARE = if test -e .venv/ready && ! .venv/bin/fedtrain version > /dev/null 2>&
 
 LORA = examples/02-lora-llm
 CLAIMS = $(foreach name,north south west,--claim $(name)=runs/diagnoses/data/$(name))
+##@ Try it
 .PHONY: run finetune
 run: ## Fine-tune a pretrained language model at three hospitals, on this machine
 	@$(PREPARE) .venv/ready
@@ -66,7 +68,7 @@ private: ## Train a private model and compare it with each hospital's own, on th
 	@$(WHILE) "writing the tables" .venv/bin/python examples/09-shared-noise/prepare.py runs/triage
 	@echo "== splitting one table by hospital, and making throwaway keys: fedtrain init"
 	@$(WHILE) splitting .venv/bin/fedtrain init runs/triage/train.csv --test runs/triage/test.csv \
-		--text diagnosis --label specialty --split-by hospital --epsilon 3 --one-record-each \
+		--text diagnosis --label specialty --split-by hospital --epsilon 3 --one-record-per-person \
 		--name triage --out runs/triage
 	@echo "== the hospitals train together, and then alone"
 	.venv/bin/fedtrain run runs/triage/federation.yaml --out runs/triage/out --jobs 5
@@ -117,6 +119,7 @@ KERNEL = trainer/fedtrain/kernel/libkernel.so
 $(KERNEL): trainer/fedtrain/kernel/kernel.c trainer/fedtrain/kernel/compiler.py
 	-$(RUN) python -m fedtrain.aggregation.kernel
 
+##@ Test and develop
 .PHONY: lint
 lint: ## Check formatting, style, types and import layers
 	$(RUN) ruff format --check .
@@ -248,6 +251,7 @@ manifests: ## Write generated files: CRDs, dashboards, install.yaml, reference p
 docs: ## Build the documentation's site: site/
 	NO_MKDOCS_2_WARNING=1 $(RUN) mkdocs build --strict --quiet
 
+##@ Build and release
 .PHONY: pins
 pins: ## Write the pinned packages of the images, with hashes: requirements/
 	$(RUN) python -m release.pins
@@ -313,6 +317,7 @@ publish: release ## Build a release and publish it on GitHub, with `gh`
 publish-wheel: wheel ## Add this platform's wheel to the release on GitHub, with `gh`
 	gh release upload "$$TAG" dist/*.whl
 
+##@ This checkout
 .PHONY: shell
 shell: ## A shell with the environment of this checkout (python, torchrun, fedtrain)
 	$(RUN) $$SHELL

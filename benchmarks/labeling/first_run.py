@@ -47,7 +47,7 @@ CASES = (
     Case("A third", 3, BY_BRANCH),
     Case("A tenth", 10, BY_BRANCH),
     Case("A tenth, dealt out evenly", 10, ("--participants", str(len(SITES)))),
-    Case("All, at epsilon 3", 1, (*BY_BRANCH, "--epsilon", "3", "--one-record-each")),
+    Case("All, at epsilon 3", 1, (*BY_BRANCH, "--epsilon", "3", "--one-record-per-person")),
 )
 
 

@@ -37,18 +37,20 @@ def test_a_script_for_each_shell_is_printed(capsys: pytest.CaptureFixture[str], 
     assert all(f"{verb}" in said for verb in ("describe", "download", "kubeconfig"))
 
 
-def test_bash_completes_a_command_with_it(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("typed", "expected"), [("desc", "describe"), ("validate feder", "federation.yaml")]
+)
+def test_bash_completes_commands_and_paths(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path, typed: str, expected: str
+) -> None:
+    assert main.main(["completion", "bash"]) == 0
     script = tmp_path / "complete.sh"
-    script.write_text(_printed("bash"))
+    script.write_text(capsys.readouterr().out)
+    (tmp_path / "federation.yaml").touch()
     bash = shutil.which("bash")
     assert bash is not None
-    ask = 'source "$1"; COMP_WORDS=(fedtrain desc); COMP_CWORD=1; COMP_LINE="fedtrain desc"; '
-    ask += "_shtab_fedtrain fedtrain desc fedtrain; echo ${COMPREPLY[@]}"
-    done = subprocess.run([bash, "-c", ask, "bash", script], capture_output=True, text=True)
-    assert done.stdout.split() == ["describe"], done.stderr
-
-
-def _printed(shell: str) -> str:
-    import shtab
-
-    return str(shtab.complete(main.build_parser(), shell=shell))
+    ask = f'source "$1"; COMP_WORDS=(fedtrain {typed}); COMP_CWORD={len(typed.split())}; '
+    ask += "_shtab_fedtrain; echo ${COMPREPLY[@]}"
+    command = [bash, "-c", ask, "bash", str(script)]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
+    assert done.stdout.split() == [expected], done.stderr

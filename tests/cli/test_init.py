@@ -206,7 +206,7 @@ def test_conll_needs_no_flag_and_its_documents_stay_together(init, suffix, label
     sentence = "{} O\ntakes O\nfolic B{}\nacid I{}\n\n".format
     parts = (f"-DOCSTART-\n\n{sentence(f'P{n}', suffix, suffix) * 2}" for n in range(18))
     Path("notes.tsv").write_text("".join(parts).replace(" ", "\t"))
-    init("notes.tsv", "--epsilon", "3", "--one-record-each")
+    init("notes.tsv", "--epsilon", "3", "--one-record-per-person")
     assert read_spec()["recipe"]["labels"] == [label]
     assert len({(name, side, one["patient"]) for name, side, one in read_records()}) == 18
     found = [one["text"][s["start"] : s["end"]] for *_, one in read_records() for s in one["spans"]]
@@ -224,7 +224,15 @@ def test_prompts_and_json_answers_make_a_short_generating_training(init):
 
 
 def test_a_private_generating_training_has_no_settings_for_local_steps(init):
-    flags = ("--prompt", "Message", "--completion", "Queue", "--epsilon", "8", "--one-record-each")
+    flags = (
+        "--prompt",
+        "Message",
+        "--completion",
+        "Queue",
+        "--epsilon",
+        "8",
+        "--one-record-per-person",
+    )
     init(write_table(tickets()), *flags)
     spec = read_spec()
     del spec["evaluation"]["baselines"]  # which would allow them
@@ -246,7 +254,7 @@ def test_conversations_need_no_flag_and_keep_their_turns(init):
         (("--text", "Queue", "--label", "Message"), "60 labels"),
         ((*COLUMNS, "--split-by", "Message"), "more than 50 values"),
         ((*COLUMNS, "--split-by", "site"), "found 'Message', 'Queue', 'branch', 'customer'"),
-        ((*COLUMNS, "--split-by", "Queue", "--epsilon=3", "--one-record-each"), "needs 3"),
+        ((*COLUMNS, "--split-by", "Queue", "--epsilon=3", "--one-record-per-person"), "needs 3"),
         ((*COLUMNS, "--epsilon", "3"), "--person"),
         ((*COLUMNS, "--model", "no model"), "model.base"),
         ((*COLUMNS, "--prompt", "branch"), "do not go together"),
@@ -263,7 +271,7 @@ def test_nothing_is_overwritten(init, taken):
     Path(taken).parent.mkdir(exist_ok=True)
     Path(taken).write_text("mine")
     name, before = write_table(tickets()), sorted(Path().rglob("*"))
-    assert taken in init(name, *COLUMNS, "--epsilon=3", "--one-record-each", code=1)
+    assert taken in init(name, *COLUMNS, "--epsilon=3", "--one-record-per-person", code=1)
     assert (sorted(Path().rglob("*")), Path(taken).read_text()) == (before, "mine")
 
 

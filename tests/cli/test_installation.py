@@ -111,7 +111,7 @@ def test_with_local_every_command_gives_its_help_and_works_or_names_its_extra(tm
     needs = {
         ("init", "notes.parquet", *columns): "recipes",
         ("init", "notes.xlsx", *columns): "recipes",
-        ("init", "notes.csv", *columns, "--epsilon=3", "--one-record-each"): "signing",
+        ("init", "notes.csv", *columns, "--epsilon=3", "--one-record-per-person"): "signing",
         ("init", "notes.csv", *columns): None,
         ("run", "federation.yaml", "--out=out"): "recipes",
         ("predict", "out", "notes.csv"): "recipes",

@@ -191,8 +191,8 @@ def test_nobody_waits_for_an_expired_invitation(tmp_path):
 def test_a_budget_asks_who_is_one_person(tmp_path, capsys):
     file = a_project(tmp_path, None)
     assert main.main(["site", "invite", *SITES, URL, "--epsilon=3", f"--to={file}"]) == 1
-    assert "--one-record-each" in capsys.readouterr().err
-    assert len(invite(file, *SITES, URL, "--epsilon=3", "--one-record-each")) == 3
+    assert "--one-record-per-person" in capsys.readouterr().err
+    assert len(invite(file, *SITES, URL, "--epsilon=3", "--one-record-per-person")) == 3
 
 
 def test_another_url_keeps_the_old_name_and_another_ca_gets_a_warning(tmp_path, capsys):

@@ -31,7 +31,7 @@ def test_three_invited_sites_share_the_noise_and_get_the_model(tmp_path, reader)
     run(f"python {ROOT}/examples/09-shared-noise/prepare.py .", tmp_path)
     run(
         "fedtrain init train.csv --test test.csv --text diagnosis --label specialty --split-by "
-        "hospital --name triage --epsilon 3 --one-record-each --rounds 5 --model base",
+        "hospital --name triage --epsilon 3 --one-record-per-person --rounds 5 --model base",
         tmp_path,
     )
     with contextlib.ExitStack() as opened:

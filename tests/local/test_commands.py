@@ -143,6 +143,24 @@ def test_models_are_listed_copied_verified_and_written_for_others(
     assert (tmp_path / "pushed" / "model.safetensors").exists()
 
 
+def test_export_writes_the_model_of_an_earlier_round(out: str, tmp_path: Path) -> None:
+    assert main.main(["export", out, str(tmp_path / "last")]) == 0
+    assert main.main(["export", out, str(tmp_path / "first"), "--round", "1"]) == 0
+    assert main.main(["models", "push", out, str(tmp_path / "pushed"), "--round", "1"]) == 0
+    last, first, pushed = (
+        (tmp_path / name / "model.safetensors").read_bytes() for name in ("last", "first", "pushed")
+    )
+    assert first == pushed != last
+
+
+def test_a_misspelled_run_directory_gets_a_suggestion(
+    out: str, capsys: Said, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "none"))
+    assert main.main(["describe", f"{out}s"]) == 1
+    assert f"no training found in {out}s; did you mean {out}?" in capsys.readouterr().err
+
+
 def test_files_for_users_have_the_mode_of_any_new_file(
     out: str, capfd: Said, tmp_path: Path
 ) -> None:

@@ -34,7 +34,7 @@ def test_the_named_column_wins_and_then_the_column_patient(tmp_path, capsys, opt
 
 
 def test_a_misspelled_column_names_the_owners_option(tmp_path):
-    with pytest.raises(DataError, match=r"together with wrad; .*--person-column"):
+    with pytest.raises(DataError, match=r"together with wrad; .*--person"):
         load(tmp_path, "a.csv", VISITS, columns={"patient": "wrad"})
 
 

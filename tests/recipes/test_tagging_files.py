@@ -354,7 +354,7 @@ UNUSED_IDS = [
 @pytest.mark.parametrize(("name", "key", "content"), UNUSED_IDS, ids=range(len(UNUSED_IDS)))
 def test_only_the_owner_is_warned_of_an_unused_id(load, name, key, content):
     load(name, content, for_owner=True, **PRIVATE)
-    assert any(f'--person-column "{key}"' in line for line in load.log)
+    assert any(f'--person "{key}"' in line for line in load.log)
     [warning] = list_warnings(load.log)
     assert "looks like a person's ID" in warning
     assert key not in warning, "findings are stored in the consent"

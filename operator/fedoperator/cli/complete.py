@@ -9,6 +9,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 
+from fedoperator.cli import habits
 from fedoperator.cli import main as command
 from fedtrain.common import installation
 
@@ -30,32 +31,25 @@ def find_completions(
     """(completions of the word `last`, whether `last` may also be the beginning of a file name)."""
     option: argparse.Action | None = None
     for word in before:
-        subcommands = _subcommands(parser)
+        subcommands = habits.list_subcommands(parser)
         if option is not None:
             option = None
-        elif subcommands is not None and word in subcommands:
+        elif word in subcommands:
             parser = subcommands[word]
         elif word.startswith("-") and "=" not in word:
             named = parser._option_string_actions.get(word)
             option = named if named is not None and named.nargs != 0 else None
-    subcommands = _subcommands(parser)
+    subcommands = habits.list_subcommands(parser)
     if option is not None:
         words = [str(choice) for choice in option.choices or ()]
         files = not words
     elif last.startswith("-"):
         words, files = sorted(parser._option_string_actions), False
-    elif subcommands is not None:
+    elif subcommands:
         words, files = list(subcommands), False
     else:
         words, files = [], True
     return [word for word in words if word.startswith(last)], files
-
-
-def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser] | None:
-    for action in parser._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            return dict(action.choices)
-    return None
 
 
 if __name__ == "__main__":

@@ -26,18 +26,20 @@ _MODULES_OF = {name: (name,) for name in COMMANDS} | {
 """The modules that a command line needs, by its first word."""
 
 DESCRIPTION = """\
-Federated learning on your machine or on Kubernetes: train one model without pooling the data.
+Federated learning for language models, on Kubernetes or on your machine.
 
-  fedtrain init notes.conll                   write a manifest, and split one file for it
-  fedtrain validate federation.yaml           check the manifest
-  fedtrain plan federation.yaml               estimate pods, accelerators, traffic and storage
-  fedtrain run federation.yaml --out out      run the training locally
-  fedtrain predict out new.csv > routed.csv   apply the trained model to a file
-  fedtrain apply federation.yaml              submit the same training to a cluster
-  fedtrain watch digits                       follow its progress
-  fedtrain describe digits                    show its status, metrics and problems
-  fedtrain ui --out out                       open a live web page, also for a site
-  fedtrain report digits                      generate an HTML report"""
+  fedtrain init questions.csv          write a manifest, and split the data
+  fedtrain run federation.yaml         train on this machine
+  fedtrain apply -f federation.yaml    train on a cluster"""
+
+GROUPS = {
+    "Train": ("init", "validate", "plan", "run"),
+    "Cluster": ("apply", "watch", "describe", "logs", "suspend", "resume"),
+    "Results": ("export", "predict", "models", "report", "diff", "track", "ui"),
+    "Sites and privacy": ("site", "consent", "privacy", "keys"),
+    "Other": ("completion",),
+}
+"""The commands that --help lists. The others are rare or old, and work all the same."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -55,12 +57,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _dispatch(arguments: list[str]) -> int:
+    from fedoperator.cli import habits
     from fedoperator.common import escape
     from fedoperator.common.errors import UnreadableError, UsageError
 
+    arguments = habits.normalize(arguments)
     # Importing every command takes over a second, so only --help and mistakes pay for that.
     modules = _MODULES_OF.get(arguments[0], COMMANDS) if arguments else COMMANDS
     parser = build_parser(plugin=Path(sys.argv[0]).name == PLUGIN, modules=modules)
+    if not arguments:
+        parser.exit(2, parser.format_help())
+    habits.check_command(parser, arguments)
     options = parser.parse_args(arguments)
     try:
         code: int = options.act(options)
@@ -77,6 +84,14 @@ def _dispatch(arguments: list[str]) -> int:
     return code
 
 
+class _GroupedHelpFormatter(argparse.RawDescriptionHelpFormatter):
+    """Leaves out argparse's own list of commands, because the description has them in groups."""
+
+    def add_argument(self, action: argparse.Action) -> None:
+        if action.nargs != argparse.PARSER:
+            super().add_argument(action)
+
+
 def build_parser(
     *, plugin: bool = False, modules: Sequence[str] = COMMANDS
 ) -> argparse.ArgumentParser:
@@ -84,18 +99,25 @@ def build_parser(
 
     `plugin` only changes the program's name to `kubectl fedtrain`.
     """
+    program = "kubectl fedtrain" if plugin else "fedtrain"
     result = argparse.ArgumentParser(
-        prog="kubectl fedtrain" if plugin else "fedtrain",
+        prog=program,
+        usage="%(prog)s COMMAND ...",
+        epilog="Run `%(prog)s COMMAND --help` for the options of a command.",
         description=DESCRIPTION,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
+        formatter_class=_GroupedHelpFormatter,
     )
-    text = "print the version and whether the compiled aggregation kernel is available"
+    text = "print the version, and whether sums are compiled"
     result.add_argument("--version", action=_VersionAction, nargs=0, help=text)
-    commands = result.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    commands = result.add_subparsers(prog=program, metavar="COMMAND", required=True)
     for name in modules:
         importlib.import_module(f"fedoperator.cli.commands.{name}").add_parser(commands)
-    version = commands.add_parser("version", help="print the version")
+    version = commands.add_parser("version", description="Print the version.")
     version.set_defaults(act=_print_version)
+    summaries = {choice.dest: choice.help for choice in commands._choices_actions}
+    for title, names in GROUPS.items():
+        lines = [f"\n  {name:<12}{summaries[name]}" for name in names if name in summaries]
+        result.description = f"{result.description}\n\n{title}:{''.join(lines)}"
     return result
 
 

@@ -41,17 +41,18 @@ def add_command(
     commands: Commands,
     name: str,
     *,
-    help: str,
+    help: str | None,
     description: str,
     exits: dict[int, str] | None = None,
     epilog: str = "",
 ) -> argparse.ArgumentParser:
-    """Add a subcommand whose help lists its exit codes: EXIT_CODES, overridden by `exits`."""
+    """Add a subcommand whose help lists its exit codes: EXIT_CODES, overridden by `exits`.
+    Without `help`, the list of commands leaves it out."""
     meanings = dict(sorted((EXIT_CODES | (exits or {})).items()))
     codes = "exit codes: " + "\n            ".join(f"{n} {what}" for n, what in meanings.items())
     parser: argparse.ArgumentParser = commands.add_parser(
         name,
-        help=help,
+        **({} if help is None else {"help": help}),
         description=description,
         epilog=f"{codes}\n\n{epilog}".rstrip(),
         formatter_class=HelpFormatter,
@@ -87,6 +88,20 @@ def parse_ranks(text: str) -> int:
 
 def add_output_flag(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-o", "--output", choices=("json",), help="output format")
+    parser.add_argument(
+        "--json", dest="output", action="store_const", const="json", help=argparse.SUPPRESS
+    )
+
+
+def add_person_flags(parser: argparse.ArgumentParser, column_help: str, each_help: str) -> None:
+    """Add the options that say who counts as one person, and their older spellings."""
+    group, hidden = parser.add_mutually_exclusive_group(), argparse.SUPPRESS
+    group.add_argument("--person", metavar="COLUMN", help=column_help)
+    group.add_argument("--one-record-per-person", action="store_true", help=each_help)
+    group.add_argument("--person-column", dest="person", help=hidden)
+    group.add_argument(
+        "--one-record-each", dest="one_record_per_person", action="store_true", help=hidden
+    )
 
 
 def print_json(document: object) -> None:

@@ -2,6 +2,7 @@
 
 import abc
 import argparse
+import difflib
 import json
 import re
 from collections.abc import Collection, Iterator
@@ -200,9 +201,16 @@ def resolve(name: str, options: argparse.Namespace) -> Source:
     from fedoperator.client.kube import KubeClient
 
     remedy = f"set KUBECONFIG, or {_RUN_DIR_HINT} ({given} is not one)"
-    return ClusterSource(
-        KubeClient(namespace, options.kubeconfig, options.context, remedy=remedy), name
-    )
+    try:
+        server = KubeClient(namespace, options.kubeconfig, options.context, remedy=remedy)
+    except UsageError as error:
+        if "/" not in given or not Path(given).parent.is_dir():
+            raise
+        runs = [str(path) for path in Path(given).parent.iterdir() if is_run_dir(str(path))]
+        close = difflib.get_close_matches(given, runs, n=1)
+        hint = f"did you mean {close[0]}?" if close else _RUN_DIR_HINT
+        raise UsageError(f"no training found in {given}; {hint}") from error
+    return ClusterSource(server, name)
 
 
 def is_training_name(name: str) -> bool:

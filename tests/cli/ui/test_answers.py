@@ -141,7 +141,7 @@ def test_the_fields_save_what_the_flags_save(site, tmp_path, monkeypatch):
     site.consents.save(NAME, ConsentSpec())
     answers(monkeypatch, "y\n")
     flags = [f"--data={data}", f"--base={base}", "--ledger=children", f"--until={UNTIL}"]
-    flags += ["--person-column=id", "--column=text=Befund"]
+    flags += ["--person=id", "--column=text=Befund"]
     flags += ["--map-label=Herz=heart", "--map-label=Haut=skin"]
     assert main.main(["consent", NAME, f"--out={tmp_path / 'out'}", *flags]) == 0
     assert site.consents.read(NAME).spec == clicked

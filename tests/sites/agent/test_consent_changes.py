@@ -224,7 +224,7 @@ def first(site: Site) -> ConsentSpec:
     """A consent with a data folder next to the scripts, and answers for a recipe."""
     (data := site.script.with_name("data")).mkdir()
     (data / "export.py").touch()
-    flags = ("--person-column=mrn", "--column=text=Befund", "--map-label=Haut=skin")
+    flags = ("--person=mrn", "--column=text=Befund", "--map-label=Haut=skin")
     site.answer(a_recipe({}), f"--data={data}", *flags)
     return site.consents.read(NAME).spec
 

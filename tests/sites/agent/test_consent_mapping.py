@@ -160,7 +160,7 @@ def test_a_command_without_room_for_the_mapping_waits(consents) -> None:
     [
         (["--column=Befund"], "is not ROLE=NAME with a role of text, label, context"),
         (["--column=prompt=a"], "is not ROLE=NAME"),
-        (["--column=patient=a"], "--person-column"),
+        (["--column=patient=a"], "--person"),
         (["--column=text=a", "--column=text=b"], "two columns as text"),
         (["--column=text=$(A)"], "without $( and $$"),
         (["--map-label=Kardio=cardiologie"], "did you mean cardiology?"),
@@ -270,7 +270,7 @@ def test_the_audit_log_has_the_mapping_and_the_command_that_ran(consents) -> Non
 @pytest.mark.parametrize("name", RECIPES)
 def test_every_recipe_is_recognized_and_described(consents, name) -> None:
     assert RECIPES[name].purpose in show_request(consents, a_recipe(name))
-    assert consent(consents, "--person-column=mrn") == 0
+    assert consent(consents, "--person=mrn") == 0
 
 
 @pytest.mark.parametrize(

@@ -106,7 +106,7 @@ def test_the_recipe_reads_the_owners_answer_and_no_other(run, person, read, offe
 
 def test_a_resident_recipe_reads_the_owners_answer(consents, monkeypatch, tmp_path: Path) -> None:
     answers(monkeypatch, "y\n")
-    assert consent(consents, "--person-column=mrn") == 0
+    assert consent(consents, "--person=mrn") == 0
     offer, folder, commands = replace(a_recipe(*VISITS), resident=True), RunDir(tmp_path), []
     with folder.lock():
         storage.prepare(folder)
@@ -147,7 +147,7 @@ def test_every_other_argument_of_a_recipe_is_kept() -> None:
 )
 def test_a_command_that_could_evade_the_answer_waits_even_with_yes(consents, monkeypatch, offer):
     answers(monkeypatch, "y\n")
-    assert consent(consents, "--person-column=mrn") == 0
+    assert consent(consents, "--person=mrn") == 0
     assert RecipeCommand.parse(offer.trainer) is None
     consents.allow_all = True
     decision = consents.check(offer, NOW)
@@ -156,9 +156,9 @@ def test_a_command_that_could_evade_the_answer_waits_even_with_yes(consents, mon
 
 def test_the_owner_is_told_before_a_script_replaces_the_recipe(consents, monkeypatch, capsys):
     answers(monkeypatch, "y\ny\n")
-    consent(consents, "--person-column=mrn")
+    consent(consents, "--person=mrn")
     consents.check(script := an_offer(BUDGET), NOW)
-    assert consent(consents, "--person-column=mrn") == 1
+    assert consent(consents, "--person=mrn") == 1
     assert "its script decides" in capsys.readouterr().err
     assert consent(consents) == 0
     assert "mrn identifies a person would no longer" in " ".join(capsys.readouterr().out.split())
@@ -183,7 +183,7 @@ def test_saying_yes_does_not_answer_the_question(consents, monkeypatch, capsys, 
 
 def test_the_answer_outlasts_a_new_suggestion(consents, monkeypatch) -> None:
     type_answers(monkeypatch, "y\n")
-    assert consent(consents, "--person-column=mrn") == 0
+    assert consent(consents, "--person=mrn") == 0
     consents.check(a_recipe("--files=a", "--one-record-per-patient"), NOW)
     type_answers(monkeypatch, "y\n\n")
     assert consent(consents) == 0
@@ -193,7 +193,7 @@ def test_the_answer_outlasts_a_new_suggestion(consents, monkeypatch) -> None:
 
 def test_a_second_training_of_the_same_name_offers_the_answer(consents, monkeypatch, capsys):
     type_answers(monkeypatch, "y\n")
-    assert consent(consents, "--person-column=mrn") == 0
+    assert consent(consents, "--person=mrn") == 0
     consents.check(a_recipe(*VISITS, task=BUDGET | {"uid": "7e7e7e7e-second"}), NOW)
     capsys.readouterr()
     type_answers(monkeypatch, "y\n\n")
@@ -292,7 +292,7 @@ def test_the_question_of_a_tagger_says_sentences(consents, monkeypatch, capsys) 
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("flag", ["--one-record-per-person", "--person-column=mrn"])
+@pytest.mark.parametrize("flag", ["--one-record-per-person", "--person=mrn"])
 @pytest.mark.parametrize("name", ["digits", "letters"])
 @pytest.mark.parametrize("is_refused", [False, True])
 def test_an_answer_is_not_kept_for_another_recipe(consents, monkeypatch, flag, name, is_refused):

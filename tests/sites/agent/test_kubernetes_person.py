@@ -46,7 +46,7 @@ async def test_the_owner_tries_one_column_and_consents_with_another(agent):
     )
     await until(lambda: agent.is_in("Asked"))
 
-    check = await confirm(agent, "site", "check", "--person-column=ward")
+    check = await confirm(agent, "site", "check", "--person=ward")
     ((name, job),) = (await until(agent.harness.jobs, 60)).items()
     assert container_of(job)["args"] == ["--files=train.csv", "--column=patient=ward"]
     variables = {one["name"]: one.get("value") for one in container_of(job)["env"]}
@@ -61,10 +61,10 @@ async def test_the_owner_tries_one_column_and_consents_with_another(agent):
     said = await finish(check)
     counts = "People 600 records of 20 people, by the column ward Skipped 2 records"
     assert f"{counts} that the recipe cannot use The trial of {NAME} has passed" in said
-    assert said.endswith("--person-column=ward")
+    assert said.endswith("--person=ward")
     assert "Ada" not in json.dumps(await agent.consent())
 
-    await finish(await confirm(agent, "consent", "--person-column=mrn", "--column=text=Befund"))
+    await finish(await confirm(agent, "consent", "--person=mrn", "--column=text=Befund"))
     job = await until(lambda: agent.job(TRAIN), 60)
     assert container_of(job)["args"] == [
         "--files=train.csv",

@@ -1,8 +1,10 @@
 """`fedtrain completion bash|zsh|tcsh`: print a completion script for a shell, made by shtab."""
 
 import argparse
+from collections.abc import Iterator
+from pathlib import Path
 
-from fedoperator.cli import main, parsing
+from fedoperator.cli import habits, main, parsing
 
 SHELLS = ("bash", "zsh", "tcsh")
 DESCRIPTION = """\
@@ -24,5 +26,17 @@ def add_parser(commands: parsing.Commands) -> None:
 def run(shell: str, parser: argparse.ArgumentParser) -> int:
     import shtab
 
+    for action in _list_paths(parser):
+        action.complete = shtab.FILE  # type: ignore[attr-defined]
     print(shtab.complete(parser, shell=shell))
     return 0
+
+
+def _list_paths(parser: argparse.ArgumentParser) -> Iterator[argparse.Action]:
+    """The arguments that may be a file or a folder. A training's name may be that of a folder."""
+    for action in parser._actions:
+        is_positional = not action.option_strings and action.choices is None
+        if is_positional or action.type is Path or action.metavar in ("FILE", "DIR"):
+            yield action
+    for command in habits.list_subcommands(parser).values():
+        yield from _list_paths(command)

@@ -36,6 +36,9 @@ def add_parser(commands: parsing.Commands) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    if options.out in ("json", "yaml"):  # in other commands, -o names a format
+        remedy = f"for JSON, use `fedtrain describe -o json`, or else write -o ./{options.out}"
+        raise UsageError(f"a report is always HTML, and -o names its file; {remedy}")
     if options.name is None:  # here, --out is the file to write
         selected = argparse.Namespace(**vars(options) | {"out": None})
         site_flags.default_to_account(selected)

@@ -1,4 +1,4 @@
-"""`fedtrain run FILE --out DIR`: run a training on this machine."""
+"""`fedtrain run FILE`: run a training on this machine."""
 
 import argparse
 import sys
@@ -62,8 +62,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--out",
         metavar="DIR",
         type=Path,
-        required=True,
-        help="directory for the run's state and output",
+        help="directory for the run's state and output (default: runs/NAME, after the training)",
     )
     parser.add_argument(
         "--jobs",
@@ -144,7 +143,7 @@ def run(options: argparse.Namespace) -> int:
                 file=options.file,
                 gateway=gateway,
                 scripts=options.file.resolve().parent,
-                out=options.out,
+                out=options.out or _choose_out(given, quiet=options.quiet),
                 jobs=options.jobs,
                 quiet=options.quiet,
                 ui=options.ui,
@@ -162,6 +161,16 @@ def run(options: argparse.Namespace) -> int:
 
 
 _DEFAULT_GIVE_UP_AFTER = timedelta(minutes=10)
+
+
+def _choose_out(given: manifest.Manifest, *, quiet: bool) -> Path:
+    """The default for --out. Raises UsageError if the training or its name is invalid."""
+    from fedoperator.local import validation
+
+    out = Path("runs", validation.validate_training(given.training, None).name)
+    if not quiet:
+        print(f"the run's directory is {out}", flush=True)
+    return out
 
 
 def _gateway_address(

@@ -109,7 +109,7 @@ class ColumnReport:
             if "patient" not in roles and PERSON_ID.fullmatch(folded)
         }
         for name in names.values():
-            where = f"{remedies.name_column('patient')}, or at a site with --person-column {name}"
+            where = f"{remedies.name_column('patient')}, or at a site with --person {name}"
             text = (
                 f"warning: {name} looks like a person's ID, but is not used; if it is one, name it"
             )

@@ -169,7 +169,7 @@ class Columns:
         # The names that the file does have stay out, because without a header they are values.
         remedy = "map yours in recipe.data.columns, or at a site with --column ROLE=NAME"
         if "patient" in self._mapping:
-            remedy += ", and the last one with --person-column"
+            remedy += ", and the last one with --person"
         if self._unread:
             remedy += f". These formats need converting: {self._unread}"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")

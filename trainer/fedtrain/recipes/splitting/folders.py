@@ -156,7 +156,7 @@ class Splitter:
                     cause = "of other causes"
                 count, first = self._left_out.get(cause, (0, record.location))
                 self._left_out[cause] = count + 1, first
-        # What the readers say about documents and people matters only under --one-record-each.
+        # What the readers say about documents and people matters only if each is one person.
         notes += [n for n in own if self._request.one_record_each or not _is_about_people(n)]
 
     def _pair_with_branches(

@@ -19,7 +19,7 @@ def add_parser(commands: parsing.Commands) -> None:
     parser = parsing.add_command(
         commands,
         "allowlist",
-        help="sync a site's allowlist with its consents",
+        help=None,
         description=DESCRIPTION,
         exits={0: "the allowlist matches the consents"},
     )

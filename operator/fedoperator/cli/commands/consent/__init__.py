@@ -98,16 +98,10 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
         help="Secret with the participant's identity, for a training with a roster (default: the "
         "one that `fedtrain site join` has written)",
     )
-    person = parser.add_mutually_exclusive_group()
-    person.add_argument(
-        "--person-column",
-        metavar="COLUMN",
-        help="for a recipe, the column that identifies a person; overrides the training's choice",
-    )
-    person.add_argument(
-        "--one-record-per-person",
-        action="store_true",
-        help="for a recipe, state that nobody has two records; in a CoNLL file, that means two "
+    parsing.add_person_flags(
+        parser,
+        "for a recipe, the column that identifies a person; overrides the training's choice",
+        "for a recipe, state that nobody has two records; in a CoNLL file, that means two "
         "sentences, except within one document; overrides the training's choice",
     )
     parser.add_argument(
@@ -165,7 +159,7 @@ def run(options: argparse.Namespace) -> int:
                 flags=site.flags,
                 on_cluster=site.on_cluster,
                 list_other_limits=functools.partial(site.list_other_limits, consent),
-                asks_person=options.person_column is None and not options.one_record_per_person,
+                asks_person=options.person is None and not options.one_record_per_person,
                 comparison=comparison.build(shown, wanted, last, options.out),
             )
         except EOFError as error:
@@ -186,7 +180,7 @@ def read_choices(options: argparse.Namespace) -> "Choices":
         scratch=options.scratch,
         identity=options.identity,
         ledger=options.ledger,
-        person_column=options.person_column,
+        person_column=options.person,
         one_record_per_person=options.one_record_per_person,
         columns=options.column,
         labels=options.map_label,

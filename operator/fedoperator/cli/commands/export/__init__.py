@@ -30,8 +30,8 @@ Export a global model in Hugging Face format, ready for from_pretrained(OUT). OU
 model card (README.md) and either a single safetensors file with the config and tokenizer, or an
 adapter with its adapter_config.json.
 
-If there is no directory DIR, it is the name of a training on the cluster, as for `fedtrain models
-push`. The base model then comes from the cluster too, so you need no internet."""
+If there is no directory DIR, it is the name of a training on the cluster. The base model then
+comes from the cluster too, so you need no internet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +70,12 @@ def add_parser(commands: parsing.Commands) -> None:
         "agent, one of a site's results, or a training's name on the cluster",
     )
     export.add_argument("out", metavar="OUT", type=Path, help="output directory, created if needed")
+    export.add_argument(
+        "--round",
+        metavar="N",
+        type=parsing.parse_count,
+        help="export this round's model (default: the latest)",
+    )
     add_options(export)
     parsing.add_image_flag(export)
     parsing.add_cluster_flags(export)
@@ -109,18 +115,20 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, use: Use | None = None) -> int:
     """Export the model that `options.folder` names, or pass it to `use` instead."""
     use = use or export
-    given = Path(options.folder)
+    given, number = Path(options.folder), vars(options).get("round")
     if not os.path.isdir(given) and training_reader.is_training_name(options.folder):
         try:
             source = training_reader.resolve(options.folder, options)
             source.get_training()
         except UsageError as error:
             raise UsageError(f"{given} is not a directory, and {error}") from error
-        return export_training(source, options, use=use)
-    if options.adapted is not None:
+        return export_training(source, options, number, use)
+    if options.adapted is not None or number is not None:
         if not training_reader.is_run_dir(options.folder):
-            raise UsageError(f"--adapted: {given} is not a run directory; omit the flag")
-        return export_training(training_reader.resolve(options.folder, options), options, use=use)
+            flag = "--round" if options.adapted is None else "--adapted"
+            raise UsageError(f"{flag}: {given} is not a run directory; omit the flag")
+        source = training_reader.resolve(options.folder, options)
+        return export_training(source, options, number, use)
     if (found := final_models.find_result(given)) is not None:
         return use(_locate_result(found, options), options)
     folder = model_folder(given)

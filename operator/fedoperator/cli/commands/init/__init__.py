@@ -105,16 +105,14 @@ def add_parser(commands: parsing.Commands) -> None:
         action="store_true",
         help="a record may have several labels (default: if one lists labels that others have)",
     )
-    people = parser.add_mutually_exclusive_group()
-    people.add_argument("--person", metavar="COLUMN", help="column with the ID of each person")
-    people.add_argument(
-        "--one-record-each", action="store_true", help="state that nobody has two records"
+    parsing.add_person_flags(
+        parser, "column with the ID of each person", "state that nobody has two records"
     )
     add(
         "--epsilon",
         type=_parse_epsilon,
         help="rehearse shared noise with this budget and throwaway keys, which gives no guarantee; "
-        "needs --person or --one-record-each",
+        "needs --person or --one-record-per-person",
     )
     add(
         "--model",

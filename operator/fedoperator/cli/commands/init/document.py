@@ -108,7 +108,7 @@ def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | 
         model_folder=Path(options.model).resolve() if is_folder else None,
         is_model_given=bool(options.model),
         epsilon=options.epsilon,
-        one_record_each=options.one_record_each,
+        one_record_each=options.one_record_per_person,
         has_alone=not options.no_alone,
         tuning=tuning,
     )

@@ -31,7 +31,7 @@ from fedtrain.contract.splitting import (
 MANIFEST = "federation.yaml"
 NEEDS_PERSON = (
     "--epsilon protects people; name the column with their IDs with --person, or add "
-    "--one-record-each if nobody has two records"
+    "--one-record-per-person if nobody has two records"
 )
 
 
@@ -63,7 +63,7 @@ def create(options: argparse.Namespace, columns: dict[str, str]) -> int:
 
 def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> SplitRequest:
     is_rehearsal = options.epsilon is not None
-    if is_rehearsal and not (options.person or options.one_record_each):
+    if is_rehearsal and not (options.person or options.one_record_per_person):
         raise UsageError(NEEDS_PERSON)
     if is_rehearsal and (missing := installation.describe_missing("--epsilon", "cryptography")):
         raise UsageError(missing)
@@ -99,7 +99,7 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
         labels=labels,
         max_labels=recipe_labels.LABELS_LIMIT,
         multi_label=options.multi_label,
-        one_record_each=options.one_record_each,
+        one_record_each=options.one_record_per_person,
         encoding=options.encoding,
         is_rehearsal=is_rehearsal,
     )

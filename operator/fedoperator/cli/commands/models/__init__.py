@@ -53,7 +53,7 @@ def add_parser(commands: parsing.Commands) -> None:
     push = parsing.add_command(
         subcommands,
         "push",
-        help="fetch and export a model for Transformers and PEFT",
+        help=None,
         description=PUSH,
     )
     for parser in (download, push):

@@ -91,16 +91,14 @@ def add_parser(commands: parsing.Commands) -> None:
     noise = parsing.add_command(
         subcommands,
         "old-noise",
-        help="accept or refuse updates with the predictable noise of earlier versions",
+        help=None,
         description=OLD_NOISE,
     )
     choices = (old_noise.ACCEPT, old_noise.REFUSE)
     noise.add_argument("choice", choices=choices, help="what to do with such updates")
     noise.set_defaults(act=_choose_old_noise)
 
-    recover = parsing.add_command(
-        subcommands, "recover", help="add missing rounds to a restored ledger", description=RECOVER
-    )
+    recover = parsing.add_command(subcommands, "recover", help=None, description=RECOVER)
     recover.add_argument(
         "--round", metavar="N", type=int, required=True, help="last round you took part in"
     )
@@ -159,7 +157,7 @@ def _add_answers(commands: parsing.Commands) -> list[argparse.ArgumentParser]:
     charge = parsing.add_command(
         commands,
         "charge",
-        help="count a training whose ledger is lost",
+        help=None,
         description=lost_ledger.CHARGE,
     )
     charge.add_argument("--name", metavar="NAME", required=True, help="the training's name")
@@ -176,7 +174,7 @@ def _add_answers(commands: parsing.Commands) -> list[argparse.ArgumentParser]:
     other = parsing.add_command(
         commands,
         "other-people",
-        help="declare that a missing training was about other people",
+        help=None,
         description=lost_ledger.OTHER_PEOPLE,
     )
     other.set_defaults(

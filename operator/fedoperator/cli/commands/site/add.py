@@ -23,7 +23,7 @@ def add_parser(commands: parsing.Commands) -> None:
     parser = parsing.add_command(
         commands,
         "add",
-        help="register a site's key without an invitation",
+        help=None,
         description=DESCRIPTION,
         exits={0: "the key is registered"},
     )

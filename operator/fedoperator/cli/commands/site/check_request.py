@@ -109,8 +109,8 @@ def _format_report(
         ]
     given = {flag: getattr(options, flag) for flag in ("data", "base", "identity", "encoding")}
     flags = "".join(f" --{flag} {shlex.quote(text)}" for flag, text in given.items() if text)
-    if options.person_column is not None:
-        flags += f" --person-column={shlex.quote(options.person_column)}"
+    if options.person is not None:
+        flags += f" --person={shlex.quote(options.person)}"
     elif options.one_record_per_person:
         flags += " --one-record-per-person"
     flags += " --reset-mapping" if options.reset_mapping else ""

@@ -24,7 +24,7 @@ def add_parser(commands: parsing.Commands) -> None:
     parser = parsing.add_command(
         commands,
         "models",
-        help="list or remove a site's cached base models",
+        help=None,
         description=DESCRIPTION,
         exits={0: "listed or removed"},
     )

@@ -74,7 +74,7 @@ def _add_columns(
     for text in texts:
         role, _, name = text.partition("=")
         if role in ("patient", "person"):
-            raise UsageError("name the column that identifies a person with --person-column")
+            raise UsageError("name the column that identifies a person with --person")
         if role not in roles or not name:
             known = ", ".join(roles)
             raise OptionError("column", f"{text[:80]!r} is not ROLE=NAME with a role of {known}")

@@ -14,7 +14,7 @@ from fedtrain.contract import CONFIRM_UNIT_ENV
 PROMPT = "Column that identifies a person: "
 _ONE_EACH = "one each"
 _NOT_ANSWERS = ("", "y", "yes", "n", "no", "none")
-"""What people type without having read the question. --person-column takes such a name."""
+"""What people type without having read the question. --person takes such a name."""
 
 
 def needs_answer(spec: ConsentSpec) -> bool:
@@ -51,7 +51,7 @@ def describe_rows(consent: Consent, spec: ConsentSpec) -> Iterator[Row]:
                 yield "", command.info.records_note
             yield "", "If your data has a column named patient, it still identifies a person."
     elif needs_answer(spec):
-        yield "Person", "not named; use --person-column or --one-record-per-person"
+        yield "Person", "not named; use --person or --one-record-per-person"
     if lost and spec.give.person is None:
         why = "was for another recipe" if consent.spec.allow else "ended with your refusal"
         yield "" if person or needs_answer(spec) else "Person", f"{lost}, because it {why}."

@@ -100,28 +100,28 @@ def describe_records(
             lines.append(
                 f"Warning: A privacy budget needs at least {MIN_PEOPLE} people, and more to be "
                 "safe, because the training counts them with noise. If your data has more, check "
-                "--data and --person-column; otherwise this site cannot take part."
+                "--data and --person; otherwise this site cannot take part."
             )
         elif private and any(one.unused_ids for one in facts):
             lines.append(
                 "Warning: A column or comment looks like a person's ID, but is not used, so one "
                 "person may count as several. The trial's details name it; if it is an ID, pass "
-                "that name to --person-column."
+                "that name to --person."
             )
         elif private and sentences:
             lines.append(
                 f"Warning: At least {sentences} sentences count as different people. If anybody "
-                "has two, put -DOCSTART- above each person's sentences, or use --person-column."
+                "has two, put -DOCSTART- above each person's sentences, or use --person."
             )
         elif private and documents:
             lines.append(
                 f"Warning: At least {documents} documents count as different people. If anybody "
-                "has two, name the column or comment that identifies them with --person-column."
+                "has two, name the column or comment that identifies them with --person."
             )
         elif private and records == people:
             lines.append(
                 "Warning: Every record counts as a different person. If anybody has two records, "
-                "name the column that identifies them with --person-column."
+                "name the column that identifies them with --person."
             )
     elif private and facts:
         lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")

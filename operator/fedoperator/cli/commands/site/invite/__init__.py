@@ -34,11 +34,9 @@ def add_parser(commands: parsing.Commands) -> None:
         help="privacy budget for each person; a training without one gets shared noise and the "
         "settings that suit it",
     )
-    people = parser.add_mutually_exclusive_group()
-    people.add_argument(
-        "--person", metavar="COLUMN", help="column that identifies a person, which owners confirm"
+    parsing.add_person_flags(
+        parser, "column that identifies a person, which owners confirm", "nobody has two records"
     )
-    people.add_argument("--one-record-each", action="store_true", help="nobody has two records")
     add("--holders", metavar="NAME,NAME", help="key holders (default: the first two sites)")
     add(
         "--colluders",

@@ -82,11 +82,11 @@ def _set_participants(found: Manifest, options: argparse.Namespace) -> None:
 
 def _set_person(spec: Spec, options: argparse.Namespace) -> None:
     """Record the coordinator's guess at who counts as one person."""
-    is_given = options.person or options.one_record_each
+    is_given = options.person or options.one_record_per_person
     if not spec.get("recipe"):
         if is_given:
             raise UsageError(
-                "--person and --one-record-each are for recipes; a script decides that"
+                "--person and --one-record-per-person are for recipes; a script decides that"
             )
         return
     data = spec["recipe"]["data"] = spec["recipe"].get("data") or {}
@@ -94,7 +94,7 @@ def _set_person(spec: Spec, options: argparse.Namespace) -> None:
     if options.person:
         data["columns"] = columns | {"patient": options.person}
         data.pop("oneRecordPerPatient", None)
-    elif options.one_record_each:
+    elif options.one_record_per_person:
         columns.pop("patient", None)
         data["oneRecordPerPatient"] = True
     elif options.epsilon and not (columns.get("patient") or data.get("oneRecordPerPatient")):
