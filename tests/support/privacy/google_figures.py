@@ -1,5 +1,5 @@
 """Prints the epsilons of Google's dp-accounting for the table in test_accounting.py, and how much
-tighter its PLD accountant is, for docs/explanation/privacy.md.
+tighter its PLD accountant is, for docs/decisions/privacy.md.
 
 python -m venv google && google/bin/pip install dp-accounting==0.6.0
 PYTHONPATH=trainer google/bin/python tests/support/privacy/google_figures.py
