@@ -1,4 +1,4 @@
-"""The code blocks of docs/how-to/notebook.md run as they are, in one session."""
+"""The code blocks of docs/how-to/tracking.md run as they are, in one session."""
 
 import re
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ import pytest
 from fedoperator.runtime import processes
 
 mpl.use("Agg")
-PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "notebook.md"
+PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "tracking.md"
 
 
 def blocks() -> Iterator[tuple[str, str]]:
