@@ -63,21 +63,11 @@ def test_cited_paths_tests_and_modules_exist(page: Path) -> None:
         assert any(file.exists() for file in files), module
 
 
-@pytest.mark.parametrize(
-    ("tab", "heading"),
-    [
-        ("Train", "Train a model"),
-        ("Own data", "Own data at a site"),
-        ("Coordinate", "Coordinate sites or run a cluster"),
-        ("Contribute", "Contribute"),
-    ],
-)
-def test_a_reader_has_the_same_path_on_the_first_page_and_in_the_navigation(
-    tab: str, heading: str
-) -> None:
+@pytest.mark.parametrize("tab", ["Start", "Train", "Operate", "Sites", "Privacy", "Reference"])
+def test_a_reader_has_the_same_path_on_the_first_page_and_in_the_navigation(tab: str) -> None:
     """The navigation may continue with pages to look up, such as examples."""
-    section = (DOCS / "index.md").read_text().split(f"### {heading}\n")[1].partition("\n#")[0]
-    (steps,) = (text for text in section.split("\n\n") if text.startswith("1. "))
+    section = (DOCS / "index.md").read_text().split(f"### {tab}\n")[1].partition("\n#")[0]
+    (steps,) = (text for text in section.strip().split("\n\n") if text.startswith("1. "))
     path = [target.removeprefix("../") for target in re.findall(r"\]\((.+?)\)", steps)]
     navigation = (ROOT / "mkdocs.yml").read_text().split(f"\n- {tab}:\n")[1].partition("\n- ")[0]
     assert len(path) > 1

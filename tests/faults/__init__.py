@@ -7,5 +7,5 @@ mirror (`mirror`) knows every object that the API server stores.
 
 A scenario (`scenarios`) runs once undisturbed, then once for each kill of the operator: before,
 during and after every write. Each run of a scenario must come to the same end (`verdict`).
-`docs/explanation/faults.md` describes what the runner proves.
+`docs/explanation/round.md` describes what the runner proves.
 """
