@@ -50,6 +50,10 @@ markdown_extensions:
 - pymdownx.superfences
 - pymdownx.tabbed: {alternate_style: true}
 
+not_in_nav: |
+  /examples/
+  /devcluster/
+
 validation:
   omitted_files: warn
   absolute_links: warn
@@ -57,114 +61,80 @@ validation:
   anchors: warn
 
 nav:
-- fedtrain:
-  - index.md
-  - Limits: explanation/limits.md
-  - Comparison: explanation/comparison.md
-- Train:
-  - Get started:
+- fedtrain: index.md
+- Start:
+  - Try it:
     - Install fedtrain: tutorial/install.md
     - Train on your laptop: tutorial/laptop.md
     - Fine-tune a language model: tutorial/finetune.md
+    - Train on Kubernetes: tutorial/cluster.md
+  - Understand it:
+    - How a round works: explanation/round.md
+    - Limits: explanation/limits.md
+    - Comparison: explanation/comparison.md
+- Train:
   - Without code:
     - Tune the recipe: how-to/recipe.md
-    - Train large models: how-to/large-models.md
+    - Train large models on GPUs: how-to/large-models.md
     - Classify text or find entities: how-to/classify.md
   - With your own code:
     - Write a script: how-to/script.md
     - Use Transformers or TRL: how-to/trainer.md
     - Train LoRA adapters: how-to/adapters.md
     - Migrate from Flower or FLARE: how-to/migrate.md
-  - Protect the data:
-    - Train with differential privacy: how-to/differential-privacy.md
-    - Use secure aggregation: explanation/sealed.md
+    - Write a strategy: how-to/extend.md
   - Use the result:
     - Evaluate: how-to/evaluation.md
-    - Personalize: how-to/personalization.md
+    - Track metrics or use a notebook: how-to/tracking.md
     - Export and serve: how-to/hugging-face.md
-    - Train again: how-to/train-again.md
-  - Go further:
-    - Use a notebook: how-to/notebook.md
-    - Track metrics: how-to/tracking.md
-    - Write a strategy: how-to/extend.md
-  - Examples:
-    - A first federation: examples/00-first/README.md
-    - Handwritten digits: examples/01-digits/README.md
-    - LoRA fine-tuning: examples/02-lora-llm/README.md
-    - DiLoCo: examples/03-diloco/README.md
-    - Malicious participants: examples/04-untrusted/README.md
-    - Remote sites: examples/05-sites/README.md
-    - Differential privacy: examples/06-private/README.md
-    - Classify text: examples/07-classify/README.md
-    - Find entities: examples/08-tag/README.md
-    - Shared noise: examples/09-shared-noise/README.md
-    - A language model with kubectl: examples/10-kubernetes/README.md
-- Own data:
-  - Get started:
-    - Use the web page: how-to/ui.md
-    - Set up your site: how-to/site-operations.md
-  - Protect people:
-    - Set a privacy limit: how-to/site-privacy.md
-    - Exchange keys: how-to/identities.md
-  - Answer a request:
-    - Try the training: how-to/site-check.md
-    - Give or withdraw consent: explanation/consent.md
-  - Afterwards:
-    - Get the model: how-to/site-results.md
-    - See what left: how-to/site-log.md
-  - Assess the risk:
-    - What epsilon guarantees: explanation/privacy.md
-    - Threat model: explanation/threats.md
-- Coordinate:
-  - Sites:
+    - Train again or personalize: how-to/train-again.md
+- Operate:
+  - Helm chart: charts/fedtrain/README.md
+  - Storage: how-to/storage.md
+  - Monitoring: how-to/monitoring.md
+  - Queue, debug and back up: how-to/cluster.md
+  - Upgrade: how-to/upgrade.md
+- Sites:
+  - If you coordinate:
     - Train across sites: tutorial/sites.md
     - Coordinate sites: how-to/sites.md
     - Train over slow networks: how-to/slow-networks.md
-  - Kubernetes:
-    - Train on Kubernetes: tutorial/cluster.md
-    - Helm chart: charts/fedtrain/README.md
-    - Storage: how-to/storage.md
-    - GPUs: how-to/gpus.md
-  - Operations:
-    - Monitor trainings: how-to/monitoring.md
-    - Queue, debug and back up: how-to/cluster.md
-    - Upgrade: how-to/upgrade.md
-- Contribute:
-  - Design:
-    - How a round works: explanation/round.md
-    - Fault tolerance: explanation/faults.md
-    - Numerics: explanation/numerics.md
-  - Code:
+  - If you own data:
+    - Set up your site: how-to/site-operations.md
+    - Approve a training: how-to/approve.md
+- Privacy:
+  - Protect the data:
+    - Train with differential privacy: how-to/differential-privacy.md
+    - Use secure aggregation: explanation/sealed.md
+    - Set a privacy limit: how-to/site-privacy.md
+  - Assess the risk:
+    - What epsilon guarantees: explanation/privacy.md
+    - Threat model: explanation/threats.md
+- Reference:
+  - FederatedTraining: reference/training.md
+  - Command line: reference/cli.md
+  - Python API: reference/python.md
+  - Training data: reference/data.md
+  - Strategies: reference/strategies.md
+  - Metrics: reference/metrics.md
+  - Failures and reasons: reference/failures.md
+  - Glossary: reference/glossary.md
+  - Language models: reference/models.md
+  - Formulas: reference/formulas.md
+  - Changelog: CHANGELOG.md
+  - Other resources:
+    - FederatedRound: reference/round.md
+    - FederatedSite: reference/site.md
+    - FederatedConsent: reference/consent.md
+    - FederatedAllowlist: reference/allowlist.md
+  - Benchmarks:
+    - benchmarks/index.md
+    - benchmarks/fine-tuning.md
+    - benchmarks/rounds.md
+    - benchmarks/privacy.md
+  - For contributors:
     - Build and test: CONTRIBUTING.md
     - Report a vulnerability: SECURITY.md
-  - Design decisions: decisions/
-- Reference:
-  - reference/index.md
-  - Glossary: reference/glossary.md
-  - FederatedTraining: reference/training.md
-  - FederatedRound: reference/round.md
-  - FederatedSite: reference/site.md
-  - FederatedConsent: reference/consent.md
-  - FederatedAllowlist: reference/allowlist.md
-  - Python API: reference/python.md
-  - Command line: reference/cli.md
-  - Training data: reference/data.md
-  - Language models: reference/models.md
-  - Strategies: reference/strategies.md
-  - Formulas: reference/formulas.md
-  - Failures and reasons: reference/failures.md
-  - Metrics: reference/metrics.md
-  - Patches: reference/patches.md
-  - Gateway protocol: reference/protocol.md
-  - Task contract: reference/contract.md
-  - Changelog: CHANGELOG.md
-- Benchmarks:
-  - benchmarks/index.md
-  - benchmarks/rounds.md
-  - benchmarks/aggregation.md
-  - benchmarks/operator.md
-  - benchmarks/sites.md
-  - benchmarks/slow-networks.md
-  - benchmarks/privacy.md
-  - benchmarks/fine-tuning.md
-  - benchmarks/large-models.md
+    - Design decisions: decisions/
+    - Gateway protocol: reference/protocol.md
+    - Task contract: reference/contract.md

@@ -28,7 +28,7 @@ MODULES = {
     ),
     "fedoperator.notebook": (
         "Defines, runs and inspects trainings from Python, for example "
-        "[in a notebook](../how-to/notebook.md)."
+        "[in a notebook](../how-to/tracking.md#train-from-a-notebook)."
     ),
 }
 """The public modules, each with the introduction to its section."""

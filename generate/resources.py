@@ -51,7 +51,7 @@ CONSENT = f"""{FRONT_MATTER}
 # FederatedConsent
 
 A `FederatedConsent` (short name `fedc`) holds a data owner's decision about one participant of a
-training. [Consent](../explanation/consent.md) explains what it protects. At a site without
+training. [Consent](../how-to/approve.md) explains what it protects. At a site without
 Kubernetes, `fedtrain site run` stores the same object in `consents/TRAINING.PARTICIPANT.yaml`.
 """
 ALLOWLIST = f"""{FRONT_MATTER}

@@ -21,10 +21,7 @@ ELSEWHERE = {
     "python3 -m venv .venv && . .venv/bin/activate": "the environment of the tests is one",
     ". .venv/bin/activate": "the same",
     "pip install": "test_every_pip_requirement_exists_and_is_pinned",
-    "fedtrain models download digits": "tests/e2e/test_cli.py",
-    "fedtrain init tickets.csv": "tests/cli/test_init.py",
-    "fedtrain run federation.yaml --out out": "tests/recipes/test_text_classification_runs.py",
-    "fedtrain predict out": "tests/recipes/test_prediction.py",
+    "kubectl": "tests/e2e/test_tutorial.py",
     "helm": "tests/chart/test_documented_commands.py",
     "make run": "tests/recipes/test_example.py",
     "make digits": "test_the_readme_the_tutorial_and_make_digits_do_what_they_say",
@@ -42,10 +39,6 @@ test can.
 
 def here(page: Path) -> list[str]:
     return [c for c in commands(page) if not any(c.startswith(known) for known in ELSEWHERE)]
-
-
-def on_a_cluster(command: str) -> bool:
-    return " -n fedtrain" in command
 
 
 @pytest.fixture
@@ -75,7 +68,7 @@ def test_the_readme_the_tutorial_and_make_digits_do_what_they_say(folder: Path) 
     (folder / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
     for stamp in ("ready", "digits"):
         (folder / ".venv" / stamp).touch()
-    typed = dict.fromkeys(c for c in [*here(README), *here(LAPTOP)] if not on_a_cluster(c))
+    typed = dict.fromkeys([*here(README), *here(LAPTOP)])
     (first,) = (command for command in typed if command.startswith("fedtrain run "))
     said = {c: run("make digits" if c == first else c, folder) for c in typed}
 
@@ -108,21 +101,19 @@ def test_the_tutorials_mistake_is_told_in_a_message(folder: Path) -> None:
         run("fedtrain validate federation.yaml", folder)
 
 
+def test_the_readmes_commands_for_a_cluster_are_those_that_the_tutorials_test_runs() -> None:
+    shown = [c for c in commands(README) if c.startswith(("helm ", "kubectl "))]
+    assert len(shown) == 4
+    assert [c for c in commands(CLUSTER) if c in shown] == shown
+
+
 @pytest.mark.apiserver
-def test_the_commands_for_a_cluster_are_taken_by_a_real_api_server(kubectl, folder: Path) -> None:
-    """No operator runs; the test writes the status that the operator would write, so that `watch`
-    ends. tests/e2e/test_tutorial.py runs the commands of the Kubernetes tutorial.
-    """
-    (folder / "examples").symlink_to(ROOT / "examples")
-    (folder.parent / "tools").mkdir()
-    (folder.parent / "tools" / "kubectl").symlink_to(kubectl.program)
-    kubectl("create", "namespace", "fedtrain")
-    done = ("--subresource=status", "--type=merge", "-p", '{"status": {"phase": "Succeeded"}}')
-    for command in filter(on_a_cluster, here(README)):
-        if command.startswith("fedtrain watch"):
-            answer = kubectl("patch", "fedt", command.split()[2], "-n", "fedtrain", *done)
-            assert answer[0] == 0, answer
-        run(command, folder, KUBECONFIG=str(kubectl.kubeconfig))
+def test_a_real_api_server_takes_the_readmes_manifest(kubectl, folder: Path) -> None:
+    ((_, text),) = blocks(README, "yaml")
+    (folder / "federation.yaml").write_text(text)
+    assert "warning" not in run("fedtrain validate --cluster -f federation.yaml", folder)
+    answer = kubectl("apply", "--dry-run=server", "-f", str(folder / "federation.yaml"))
+    assert answer[0] == 0, answer
 
 
 def test_every_pip_requirement_exists_and_is_pinned() -> None:

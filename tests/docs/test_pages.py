@@ -74,6 +74,22 @@ def test_a_reader_has_the_same_path_on_the_first_page_and_in_the_navigation(tab:
     assert re.findall(r"\S+\.md$", navigation, re.M)[: len(path)] == path
 
 
+def test_the_readme_and_the_manual_stay_short() -> None:
+    texts = [page.read_text() for page in DOCS.rglob("*.md")]
+    written = [text for text in texts if "<!-- Generated " not in text]
+    assert len((ROOT / "README.md").read_text().split()) <= 1000
+    assert len(written) <= 48
+    assert sum(len(text.split()) for text in written) <= 60_000
+
+
+def test_only_the_upgrade_guide_and_the_benchmarks_name_old_versions() -> None:
+    for page in [ROOT / "README.md", *DOCS.rglob("*.md"), *ROOT.glob("examples/*/README.md")]:
+        text = page.read_text()
+        is_exempt = page.name == "upgrade.md" or page.parent.name == "benchmarks"
+        if not is_exempt and "<!-- Generated " not in text:
+            assert not re.search(r"(?<![\d.])0\.[1-4]\.0\b", text), page
+
+
 def test_every_field_of_a_training_is_in_the_reference() -> None:
     crd = yaml.safe_load((ROOT / "manifests/crds/federatedtrainings.yaml").read_text())
     schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
