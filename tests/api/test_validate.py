@@ -287,6 +287,24 @@ def test_only_a_cluster_needs_an_image_and_a_volume(
         manifest.load_valid(str(file))  # as `fedtrain apply` does
 
 
+def test_only_for_a_cluster_it_remarks_on_risky_defaults(a_training, tmp_path, capsys) -> None:
+    def list_remarked(*flags: str, **fields: object) -> list[str]:
+        training = a_training()
+        training["spec"] |= {"participants": [{"name": "a"}, {"name": "b"}], **fields}
+        (file := tmp_path / "training.yaml").write_text(yaml.safe_dump(training))
+        assert main.main(["validate", str(file), "--json", *flags]) == 0
+        (result,) = json.loads(capsys.readouterr().out)
+        return [remark["sentence"].split()[0] for remark in result["remarks"]]
+
+    defaults = {"quorum": {}, "exchange": {"size": "1Gi"}}
+    risky = ["spec.quorum.minimum", "spec.quorum.deadline", "spec.exchange.accessModes"]
+    assert list_remarked("--cluster", **defaults) == risky
+    assert list_remarked(**defaults) == []
+    quorum = {"minimum": 1, "deadline": "1h"}
+    exchange = {"size": "1Gi", "accessModes": ["ReadWriteMany"]}
+    assert list_remarked("--cluster", quorum=quorum, exchange=exchange) == []
+
+
 def test_a_cluster_needs_no_shared_image_if_each_participant_has_one(judge, a_training) -> None:
     training = a_training()
     image = training["spec"]["trainer"].pop("image")

@@ -111,7 +111,8 @@ def test_the_readmes_commands_for_a_cluster_are_those_that_the_tutorials_test_ru
 def test_a_real_api_server_takes_the_readmes_manifest(kubectl, folder: Path) -> None:
     ((_, text),) = blocks(README, "yaml")
     (folder / "federation.yaml").write_text(text)
-    assert "warning" not in run("fedtrain validate --cluster -f federation.yaml", folder)
+    said = run("fedtrain validate --cluster -f federation.yaml", folder)
+    assert said.splitlines() == ["notes is valid: 20 rounds with 2 participants"]
     answer = kubectl("apply", "--dry-run=server", "-f", str(folder / "federation.yaml"))
     assert answer[0] == 0, answer
 

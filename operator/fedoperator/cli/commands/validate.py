@@ -1,6 +1,7 @@
 """`fedtrain validate FILE`: check manifests without a cluster."""
 
 import argparse
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from fedoperator.cli import parsing
@@ -24,7 +25,8 @@ def add_parser(commands: parsing.Commands) -> None:
     validate.add_argument(
         "--cluster",
         action="store_true",
-        help="also require the fields that only a cluster needs: an image and an exchange volume",
+        help="also require the fields that only a cluster needs, such as an exchange volume, and "
+        "remark on defaults that are risky there",
     )
     parsing.add_output_flag(validate)
     validate.set_defaults(act=run)
@@ -56,7 +58,7 @@ def _to_json(path: str, *, for_cluster: bool) -> dict[str, Any]:
             {"training": manifest.name_of(document), "sentence": remark}
             for document, problems in judged
             if not problems
-            for remark in manifest.find_warnings(document, found)
+            for remark in _list_remarks(document, found, for_cluster=for_cluster)
         ],
     }
 
@@ -72,12 +74,37 @@ def validate_file(path: str, *, for_cluster: bool = False) -> int:
     for document, problems in manifest.format_problems(found, for_cluster=for_cluster):
         if not problems:
             print(escape.line(_describe_valid(document)))
-            for remark in manifest.find_warnings(document, found):
+            for remark in _list_remarks(document, found, for_cluster=for_cluster):
                 print(escape.line(f"{path}: {remark}"))
         for problem in problems:
             print(escape.line(f"{path}: {problem}"))
             code = 1
     return code
+
+
+def _list_remarks(
+    document: dict[str, Any], found: Sequence[dict[str, Any]], *, for_cluster: bool
+) -> Iterator[str]:
+    yield from manifest.find_warnings(document, found)
+    if for_cluster and not manifest.is_site(document):
+        yield from _describe_risky_defaults(document["spec"])
+
+
+def _describe_risky_defaults(spec: dict[str, Any]) -> Iterator[str]:
+    """These defaults are released and so must stay. Setting a field silences its remark."""
+    quorum, exchange = spec.get("quorum") or {}, spec.get("exchange") or {}
+    if len(spec["participants"]) > 1 and spec["rounds"] and "minimum" not in quorum:
+        yield (
+            "spec.quorum.minimum is not set, so a round goes on with a single update if the other "
+            "participants fail; set it to the number that a model needs"
+        )
+    if spec["rounds"] and "deadline" not in quorum:
+        yield "spec.quorum.deadline is not set, so a round waits for a hung pod for ever"
+    if "size" in exchange and "accessModes" not in exchange:
+        yield (
+            "spec.exchange.accessModes is not set, so the StorageClass must offer ReadWriteMany, "
+            "which most default ones don't; on one node, set [ReadWriteOnce]"
+        )
 
 
 def _describe_valid(document: dict[str, Any]) -> str:
