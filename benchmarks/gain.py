@@ -69,15 +69,23 @@ def split_codes() -> dict[str, list[str]]:
 
 
 def write_data(work: Path, parts: Mapping[str, list[str]]) -> None:
-    pooled = [code for name in HOSPITALS for code in parts[name]]
-    for name, codes in {**parts, "pooled": pooled}.items():
-        (folder := work / "data" / name).mkdir(parents=True, exist_ok=True)
-        file = folder / ("test.csv" if name in HELD_OUT else "train.csv")
-        if not file.exists():
-            rows = [(icd.get_description(code), SPECIALTIES[code[0]]) for code in codes]
-            with (partial := folder / "partial").open("w", encoding="utf-8", newline="") as table:
-                csv.writer(table).writerows([("diagnosis", "specialty"), *rows])
-            partial.rename(file)
+    """Those who train have the validation records as test.csv, and never see the test set."""
+    training = {name: parts[name] for name in HOSPITALS}
+    training["pooled"] = [code for codes in training.values() for code in codes]
+    for name, codes in training.items():
+        write_table(work / "data" / name / "train.csv", codes)
+        write_table(work / "data" / name / "test.csv", parts["validation"])
+    write_table(work / "data" / "test" / "test.csv", parts["test"])
+
+
+def write_table(file: Path, codes: Sequence[str]) -> None:
+    if file.exists():
+        return
+    file.parent.mkdir(parents=True, exist_ok=True)
+    rows = [(icd.get_description(code), SPECIALTIES[code[0]]) for code in codes]
+    with (partial := file.with_name("partial")).open("w", encoding="utf-8", newline="") as table:
+        csv.writer(table).writerows([("diagnosis", "specialty"), *rows])
+    partial.rename(file)
 
 
 def make_spec(participants: Sequence[str]) -> dict[str, Any]:
@@ -99,7 +107,8 @@ def train(name: str, participants: Sequence[str], work: Path, epochs: float) -> 
         "stop": {"metric": "accuracy", "patience": PATIENCE},
         "keep": {"best": 1, "metric": "accuracy"},
     }
-    claims = [f"--claim={one}={work / 'data' / one}" for one in (*participants, "validation")]
+    claims = [f"--claim={one}={work / 'data' / one}" for one in participants]
+    claims.append(f"--claim=validation={work / 'data' / 'pooled'}")
     out = run_training(work, name, spec, claims, timeout=_TIMEOUT)
     status = read_status(out)
     assert status.best is not None
@@ -112,12 +121,14 @@ def train(name: str, participants: Sequence[str], work: Path, epochs: float) -> 
 
 
 def score_on_test_set(out: Path, number: int) -> dict[str, float]:
+    """Merge that round's adapter, since `model.from` can only take a training's last model."""
     work, model = out.parent, out.with_name(f"{out.name}-best")
     if not model.exists():
-        code = command.main(["models", "download", str(out), str(model), f"--round={number}"])
+        flags = [f"--round={number}", "--merge", "--dtype=fp32"]
+        code = command.main(["export", str(out), str(model), *flags])
         assert code == 0
-    spec = make_spec(["test"]) | {"rounds": 0}
-    spec["model"]["claimName"] = "best"
+    spec = make_spec(["test"]) | {"rounds": 0, "model": {"base": {"claimName": "best"}}}
+    del spec["adapters"], spec["recipe"]["loraLayers"], spec["recipe"]["data"]["files"]
     claims = [f"--claim=test={work / 'data' / 'test'}", f"--claim=best={model}"]
     status = read_status(run_training(work, f"{out.name}-test", spec, claims, timeout=_TIMEOUT))
     return {name: status.metrics[name] for name in ("accuracy", "loss")}
