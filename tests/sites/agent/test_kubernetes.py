@@ -45,7 +45,8 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     made = await agent.consent()
     assert "spec" not in made
     assert made["status"]["context"].pop("network")["verdict"] == "NotChecked"
-    abilities = {"canSetPerson": True, "canSetLiveLoss": True, "canSetEncoding": True}
+    names = ("canSetPerson", "canSetLiveLoss", "canSetEncoding", "canKeepRequest")
+    abilities = dict.fromkeys(names, True)
     assert made["status"]["context"] == {"coordinator": agent.coordinator.url, **abilities}
     assert await agent.harness.jobs() == {}
 
