@@ -3,7 +3,9 @@
 import abc
 import argparse
 import difflib
+import glob
 import json
+import os
 import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
@@ -193,7 +195,7 @@ def resolve(name: str, options: argparse.Namespace) -> Source:
     given, namespace = name, options.namespace
     if "/" in name:
         if not _QUALIFIED.fullmatch(name):
-            raise UsageError(f"no training found in {name}; {_RUN_DIR_HINT}")
+            raise _explain_missing_run(name)
         namespace, name = name.split("/")
     if not is_training_name(name):
         what = "is neither a training name nor a run directory"
@@ -206,11 +208,17 @@ def resolve(name: str, options: argparse.Namespace) -> Source:
     except UsageError as error:
         if "/" not in given or not Path(given).parent.is_dir():
             raise
-        runs = [str(path) for path in Path(given).parent.iterdir() if is_run_dir(str(path))]
-        close = difflib.get_close_matches(given, runs, n=1)
-        hint = f"did you mean {close[0]}?" if close else _RUN_DIR_HINT
-        raise UsageError(f"no training found in {given}; {hint}") from error
+        raise _explain_missing_run(given) from error
     return ClusterSource(server, name)
+
+
+def _explain_missing_run(given: str) -> UsageError:
+    parent, name = os.path.split(given.rstrip("/"))
+    siblings = glob.glob("*", root_dir=parent or ".")
+    runs = [one for one in siblings if is_run_dir(os.path.join(parent, one))]
+    close = difflib.get_close_matches(name, runs, n=1)
+    hint = f"did you mean {os.path.join(parent, close[0])}?" if close else _RUN_DIR_HINT
+    return UsageError(f"no training found in {given}; {hint}")
 
 
 def is_training_name(name: str) -> bool:
