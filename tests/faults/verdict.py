@@ -48,8 +48,11 @@ def end_of(view: View, abandoned: Set[str] = frozenset()) -> End:
     )
     training = view.get("federatedtrainings", NAME)
     uid = training["metadata"]["uid"][:8] if training else ""
+    status = _plain(training.get("status"), uid) if training else None
+    if status and "operator" in status:  # each run has a namespace of its own
+        status["operator"] = status["operator"].removeprefix(training["metadata"]["namespace"])
     return End(
-        training=_plain(training.get("status"), uid) if training else None,
+        training=status,
         rounds={
             name: _plain(record.get("status"), uid)
             for name, record in sorted(view.of("federatedrounds").items())

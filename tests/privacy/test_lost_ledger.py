@@ -29,6 +29,7 @@ from fedtrain.errors import DataError
 from fedtrain.privacy import accounting, gaps, ledger
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.rounds.simulator import a_cluster, a_training, with_a_budget
+from tests.support.sites.audit_logs import Site
 from tests.support.sites.ledger_site import site
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage
@@ -136,11 +137,11 @@ def test_a_site_waits_for_its_owner(site, model, given, is_running, verb, spent)
 def test_a_new_site_charges_the_models_earlier_training_on_its_page(site, model):
     model.pass_on("spring", "north", shares_noise=True)
     assert model.offer_to(site)
-    page = OwnerPage(site.root)
+    page, consents = OwnerPage(site.root), Site(site.root).consents
     work = offer(budget=BUDGET, participant="north", model=model.exchange.model)
-    page.server.consents.check(work, NOW)
+    consents.check(work, NOW)
     page.press("allow")
-    page.server.consents.check(work, NOW)
+    consents.check(work, NOW)
     page.press("charge", limit=page.find_form("charge")["limit-needed"])
     assert not model.offer_to(site)
     assert [one.training for one in site.known.shared] == ["spring"]
