@@ -23,6 +23,8 @@ def at(role: Role) -> SimulatedCluster:
     cluster = a_cluster(rounds=1, **sealed()) if is_sealed else a_cluster(2, rounds=1, **EVERYTHING)
     if role is Role.FETCH:
         cluster = a_cluster(rounds=1, model={"base": {"hub": "org/tiny"}})
+    if role is Role.OUTPUT:
+        cluster = a_cluster(rounds=1, output={"claimName": "models"})
     if role is Role.SCORE:
         cluster.counting = {"north", "south"}
     cluster.settle()
@@ -42,9 +44,11 @@ def test_suspend_deletes_running_jobs_in_every_phase_and_costs_no_retry(role):
     status = cluster.training.status
     assert (cluster.active_tasks(), status.phase, status.reason) == ([], "Suspended", "Suspended")
     cluster.edit_spec(suspend=False).settle()
+    later = 2 if role is Role.OUTPUT else 1  # the output gets a new attempt for each edit
     assert [(i.role, i.participant, i.attempt) for i in cluster.active_tasks()] == [
-        (i.role, i.participant, i.attempt + 1) for i in before
+        (i.role, i.participant, i.attempt + later) for i in before
     ]
+    assert role is not Role.OUTPUT or cluster.round().status.output.failures == 0
     assert {p.failures for p in cluster.round().status.participants} <= {0}
     assert cluster.run_to_end().training.status.phase == "Succeeded"
 

@@ -15,13 +15,12 @@ from fedoperator.api.round import (
     ScoringStatus,
     TaskStatus,
 )
-from fedoperator.api.status import EarlierTraining, OutputStatus
+from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import Training
 from fedoperator.resources import jobs
 from fedoperator.rounds import resident_pods
 from fedoperator.rounds.workloads import Workload, build_workload
 from fedtrain.contract import Role
-from tests.support.rounds.simulator import START
 
 Object = dict[str, Any]
 MODEL = GlobalModel(round=2, path="digits-1a2b3c4d/global/2/1/model.safetensors", digest="sha256:0")
@@ -57,8 +56,11 @@ def workloads(training: Training, parties: int | None = None) -> Iterator[Worklo
     for role in Role:
         if role is Role.FETCH and training.spec.model.hub is None:
             continue
-        if role is Role.OUTPUT:
+        if role.name == "OUTPUT":  # this module also runs with releases that lack the role
             if training.spec.output is not None:
+                from fedoperator.api.status import OutputStatus
+                from tests.support.rounds.simulator import START
+
                 begun = training.status.replace(output=OutputStatus(started_at=START))
                 yield build_workload(training.replace(status=begun), record, role, TaskStatus())
             continue
