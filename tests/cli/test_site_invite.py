@@ -50,7 +50,7 @@ def a_project(folder, epsilon, recipe="TextClassification"):
         ("rounds", "steps", "epochs", "model", "name", "system_prompt", "no_alone")
     )
     options = argparse.Namespace(
-        file=Path("tickets.csv"), epsilon=epsilon, one_record_each=bool(epsilon), **flags
+        file=Path("tickets.csv"), epsilon=epsilon, one_record_per_person=bool(epsilon), **flags
     )
     return a_manifest(folder, document.render(result, document.choose(options, result, None)))
 
