@@ -171,7 +171,6 @@ MetricNames = Annotated[list[ShortText], pydantic.Field(max_length=20)]
 Metrics = Annotated[dict[str, float], pydantic.Field(max_length=20)]
 
 
-@functools.lru_cache(maxsize=1024)
 def check_name(text: str) -> str | None:
     """Why a text that a user has typed is not a valid name, or None if it is one."""
     if len(text) <= NAME_LIMIT and re.fullmatch(NAME_PATTERN, text):
@@ -181,6 +180,7 @@ def check_name(text: str) -> str | None:
     )
 
 
+@functools.lru_cache(maxsize=1024)
 def parse_duration(duration: str) -> timedelta:
     """The length of a `Duration` that has passed validation."""
     amounts = re.findall(r"([0-9]+)([hms])", duration)

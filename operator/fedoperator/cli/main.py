@@ -107,7 +107,7 @@ def build_parser(
         description=DESCRIPTION,
         formatter_class=_GroupedHelpFormatter,
     )
-    text = "print the version, and whether sums are compiled"
+    text = "print the version and the aggregation kernel"
     result.add_argument("--version", action=_VersionAction, nargs=0, help=text)
     commands = result.add_subparsers(prog=program, metavar="COMMAND", required=True)
     for name in modules:

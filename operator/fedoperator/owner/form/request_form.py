@@ -339,5 +339,5 @@ def _split_lines(text: str) -> list[str]:
 
 def _parse_ledger(text: str) -> str:
     if mistake := check_name(text):
-        raise OptionError("ledger", f"{mistake}")
+        raise OptionError("ledger", mistake)
     return text
