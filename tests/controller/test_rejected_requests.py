@@ -9,7 +9,7 @@ from fedoperator.controller.commit import MAX_CONCURRENT_REQUESTS, MAX_REJECTION
 from fedoperator.controller.job_observer import MAX_EVENT_LOOKUPS
 from fedoperator.kube import errors, rest
 from tests.support.controller import job_statuses
-from tests.support.controller.harness import NAME, a_training
+from tests.support.controller.harness import NAME, a_training, with_sites
 
 pytestmark = pytest.mark.apiserver
 
@@ -322,3 +322,18 @@ async def test_a_claim_that_is_being_deleted_is_made_again_once_it_is_gone(harne
     await harness.settle()
     assert "deletionTimestamp" not in (await harness.api.request("GET", path))["metadata"]
     assert list(await harness.jobs()) == ["digits-prepare-0-1"]
+
+
+async def test_a_private_training_warns_once_if_it_may_not_wait_for_its_sites(harness):
+    def refuses(method, path, body):
+        if method == "GET" and "/federatedsites" in path:
+            raise errors.RequestRejected("federatedsites.fedtrain.dev is forbidden")
+
+    harness.request_hook = refuses
+    privacy = {"budget": {"epsilon": 3, "delta": 1e-5}}
+    await harness.apply(with_sites("north", "south", privacy=privacy))
+    for _ in range(2):
+        await harness.settle()
+        await harness.succeed_all()
+    (said,) = [message for reason, message in await harness.events() if reason == "SitesUnreadable"]
+    assert "list federatedsites" in said

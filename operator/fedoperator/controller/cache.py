@@ -44,6 +44,9 @@ class TrainingCache:
     """Names for which `stale_list` found no Job, so that a full quota does not cause endless
     reads."""
 
+    warned_of_sites: bool = False
+    """Whether an event has said that the operator may not list the sites."""
+
     def take_rounds(self, training: Training, now: datetime) -> tuple[FederatedRound, ...]:
         """Remove and return the cached rounds; none if they have expired or the training has
         changed. A successful commit stores them again."""

@@ -286,17 +286,25 @@ class Reconciler:
             reports=reports,
             reports_since=since,
             watching_since=cache.watching_since,
-            sites=await self._read_sites(training) if readiness.needs_sites(training) else None,
+            sites=await self._read_sites(training, cache),
         )
         return seen, lost_at
 
-    async def _read_sites(self, training: Training) -> dict[str, SiteStatus] | None:
-        """The status of the namespace's sites, or None with a Role from before 0.5.0."""
+    async def _read_sites(
+        self, training: Training, cache: TrainingCache
+    ) -> dict[str, SiteStatus] | None:
+        """The status of the namespace's sites, if the training waits for them.
+
+        A Role from before 0.5.0 may not list them. Its trainings must still run, so they only warn.
+        """
+        if not readiness.needs_sites(training):
+            return None
         try:
             sites = await self._cluster.list_objects(site_api.KIND, training.namespace)
         except errors.RequestRejected as error:
-            about = {"training": training.name, "error": str(error)}
-            log.warning("cannot wait until a quorum of sites is ready", extra=about)
+            if not cache.warned_of_sites:
+                cache.warned_of_sites = True
+                await self._committer.post_events(training, [readiness.build_warning(str(error))])
             return None
         return {
             one["metadata"]["name"]: SiteStatus.model_validate(one.get("status") or {})
