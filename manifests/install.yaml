@@ -4506,9 +4506,11 @@ spec:
     - name: Epsilon
       type: string
       jsonPath: .status.epsilon
+      priority: 1
     - name: Caveat
       type: string
       jsonPath: .status.guarantee.caveat
+      priority: 1
     - name: Reason
       type: string
       jsonPath: .status.reason

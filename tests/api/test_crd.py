@@ -227,9 +227,11 @@ def test_the_table_shows_progress_metric_and_reason(a_training, kubectl) -> None
     }
     words = ("--subresource=status", "--type=merge", f"-p={json.dumps({'status': status})}")
     assert kubectl("patch", "fedt", "table", *words)[0] == 0
-    header, row = kubectl("get", "fedt", "table")[1].splitlines()
-    columns = ["NAME", "PHASE", "ROUND", "PARTICIPANTS", "ACTIVITY", "LEFT", "METRIC", "EPSILON"]
-    assert header.split() == [*columns, "CAVEAT", "REASON", "AGE"]
+    columns = ["NAME", "PHASE", "ROUND", "PARTICIPANTS", "ACTIVITY", "LEFT", "METRIC"]
+    header, _ = kubectl("get", "fedt", "table")[1].splitlines()
+    assert header.split() == [*columns, "REASON", "AGE"]
+    header, row = kubectl("get", "fedt", "table", "-o", "wide")[1].splitlines()
+    assert header.split() == [*columns, "EPSILON", "CAVEAT", "REASON", "AGE"]
     assert row.split()[:-1] == [
         "table",
         "Training",

@@ -42,7 +42,7 @@ _ROUND_COLUMNS = (
     ("Digest", ".status.globalModel.digest", "string"),
     _AGE,
 )
-_WIDE_COLUMNS = frozenset({"Samples (share)", "Digest"})
+_WIDE_COLUMNS = frozenset({"Epsilon", "Caveat", "Samples (share)", "Digest"})
 """Columns that only `kubectl get -o wide` prints."""
 _SITE_COLUMNS = (
     ("State", ".status.state", "string"),
