@@ -77,6 +77,7 @@ def federation(name: str, rounds: int, every: int) -> dict[str, Any]:
     alone = name not in ("DiLoCo", "FedAvg")
     if alone:  # a single worker is one participant, with all steps in a single round
         spec["participants"] = spec["participants"][:1]
+    spec["quorum"] = {"minimum": len(spec["participants"])}
     if name in ("start", "synchronous"):
         spec["participants"][0]["trainer"]["args"] = ["--batch", str(4 * WORKERS)]
     if name != "DiLoCo":

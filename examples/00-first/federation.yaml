@@ -15,6 +15,7 @@ spec:
     trainer: {env: [{name: PART, value: "1"}]}
   - name: west
     trainer: {env: [{name: PART, value: "2"}]}
+  quorum: {minimum: 2, deadline: 10m}  # a round needs two updates, and waits this long for the third
   evaluation: {by: north}
   parameters: {steps: 40}
   exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}

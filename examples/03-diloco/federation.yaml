@@ -15,6 +15,7 @@ spec:
   weight: {by: Uniform}
   optimizerState: Keep                # AdamW continues from the worker's last accepted round
   pods: Resident                      # on a cluster, scratch claims would also keep AdamW's state
+  quorum: {minimum: 3}                # training continues if one worker fails
   evaluation: {by: worker-0, every: 1}
   trainer:
     image: fedtrain-diloco

@@ -14,6 +14,7 @@ spec:
   pods: Resident    # processes and pods stay between rounds
   privacy:
     budget: {epsilon: 3, delta: 0.00001}   # for each patient, over all rounds
+  quorum: {minimum: 4}                     # training continues if one hospital fails
   evaluation: {evaluator: {name: registry}}
   trainer:
     image: fedtrain-private

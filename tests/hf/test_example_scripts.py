@@ -219,6 +219,7 @@ def test_diloco_runs_by_fedtrain_run_and_its_result_opens_in_transformers(tmp_pa
     document = yaml.safe_load((example / "federation.yaml").read_text())
     spec = document["spec"]
     spec["rounds"], spec["participants"] = 1, spec["participants"][:2]
+    spec["quorum"] = {"minimum": 2}
     tiny = ["--length", "32", "--kilobytes", "40", "--batch", "2", "--every", "2", "--steps", "2"]
     spec["trainer"]["command"] = ["python", "train.py", *tiny]
     (tmp_path / "federation.yaml").write_text(yaml.safe_dump(document))

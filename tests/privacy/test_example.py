@@ -38,7 +38,8 @@ def run(folder: Path, **changes) -> dict:
 @pytest.mark.processes
 def test_a_hospital_learns_and_writes_down_what_its_patients_spent(tmp_path):
     document = yaml.safe_load((EXAMPLE / "federation.yaml").read_text())
-    status = run(tmp_path, rounds=2, participants=document["spec"]["participants"][:1])
+    one = document["spec"]["participants"][:1]
+    status = run(tmp_path, rounds=2, participants=one, quorum={"minimum": 1})
     assert status["phase"] == "Succeeded"
     assert status["metrics"]["accuracy"] > 0.3  # random guesses have an accuracy of 0.1
     known = ledger.read(tmp_path / "out" / "scratch" / "hospital-a")

@@ -117,7 +117,7 @@ def test_make_run_shows_answers_and_its_model_has_the_reported_loss(checkout):
     manifest = checkout / EXAMPLE / "federation.yaml"
     document = yaml.safe_load(manifest.read_text())
     spec = document["spec"]
-    spec |= {"rounds": 1, "participants": spec["participants"][:1]}
+    spec |= {"rounds": 1, "participants": spec["participants"][:1], "quorum": {"minimum": 1}}
     spec["recipe"] |= {"steps": 8, "batchSize": 2}
     manifest.write_text(yaml.safe_dump(document))
 
