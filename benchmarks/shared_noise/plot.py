@@ -1,4 +1,4 @@
-"""Draws the picture in docs/benchmarks/privacy.md."""
+"""Draws the benchmark's accuracies over epsilon."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path

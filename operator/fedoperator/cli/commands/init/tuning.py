@@ -1,6 +1,6 @@
 """Chooses how long and how fast the manifest of `fedtrain init` trains.
 
-docs/benchmarks/fine-tuning.md and privacy.md have the measurements behind these values. The
+docs/benchmarks/fine-tuning.md and privacy.md measure what these values achieve. The
 baseline Alone trains with the same recipe but without the strategy, so the recipe's settings must
 also suit a single participant.
 """
