@@ -48,6 +48,24 @@ def test_hidden_files_do_not_count_and_links_to_files_do(folder, tmp_path):
     assert basemodel.compute_digest(folder) == digest
 
 
+def test_early_hashes_spare_the_check_all_files_but_those_that_changed(folder, monkeypatch):
+    basemodel.start_hashing()
+    basemodel._early[0][0].join(60)
+    (folder / "config.json").write_text("[1]")
+    expected, hashed = basemodel.compute_digest(folder), []
+    of_file = basemodel._sha256
+    monkeypatch.setattr(basemodel, "_sha256", lambda p: hashed.append(p.name) or of_file(p))
+    assert basemodel.check_digest(None, None) == expected
+    assert hashed == ["config.json"]
+
+
+def test_the_check_reports_a_file_that_could_not_be_hashed_early(folder):
+    (folder / "gone.safetensors").symlink_to("nowhere")
+    basemodel.start_hashing()
+    with pytest.raises(DataError, match=r"cannot be read.*gone\.safetensors"):
+        basemodel.check_digest(None, None)
+
+
 def test_a_file_is_hashed_again_only_if_it_has_changed(folder, tmp_path, monkeypatch):
     hashed = []
     of_file = basemodel._sha256

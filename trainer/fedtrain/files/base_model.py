@@ -10,7 +10,8 @@ import contextlib
 import hashlib
 import json
 import os
-from collections.abc import Iterable, Iterator, Mapping
+import threading
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from fedtrain.common import atomic
@@ -22,6 +23,12 @@ UNREADABLE = "save_pretrained() lets only the owner read its files: run chmod -R
 """Remedy for an unreadable base model: pods run as another user than the owner of its files."""
 
 CACHE_FILE = "base-model.json"
+
+_Hashes = dict[str, tuple[list[int], str]]
+"""For each file's name: its size, time and inode, and its sha256."""
+
+_early: list[tuple[threading.Thread, _Hashes]] = []
+"""What `start_hashing` has begun, until `check_digest` takes it."""
 
 
 def base_model(default: str | os.PathLike[str] | None = None) -> Path:
@@ -43,6 +50,23 @@ def base_model(default: str | os.PathLike[str] | None = None) -> Path:
     return Path(folder)
 
 
+def start_hashing() -> None:
+    """Hash the base model for `check_digest`, while this process imports libraries and loads it."""
+    folder = os.environ.get(BASE_ENV)
+    if folder is None or os.environ.get("RANK", "0") != "0":
+        return
+    hashes: _Hashes = {}
+
+    def hash_all() -> None:
+        with contextlib.suppress(OSError):  # `check_digest` meets the same error, and reports it
+            names = walk_files(Path(folder))
+            hashes.update(_update_hashes(Path(folder), names, _get_scratch(), {}))
+
+    thread = threading.Thread(target=hash_all, name="hash-base-model", daemon=True)
+    thread.start()
+    _early.append((thread, hashes))
+
+
 def check_digest(from_spec: str | None, from_manifest: str | None) -> str | None:
     """Check this participant's base model against both digests, and return its own, if it has one.
 
@@ -56,9 +80,12 @@ def check_digest(from_spec: str | None, from_manifest: str | None) -> str | None
             )
             raise DataError("BaseModelMissing", f"{message}; name your copy in the site's consent")
         return None
-    scratch = os.environ.get(SCRATCH_ENV)
+    hashes: _Hashes = {}
+    if _early:
+        thread, hashes = _early.pop()
+        thread.join()
     try:
-        found = compute_digest(Path(folder), None if scratch is None else Path(scratch))
+        found = _compute_digest(Path(folder), _get_scratch(), hashes)
     except OSError as error:
         message = f"the base model cannot be read: {error}"
         if isinstance(error, PermissionError):
@@ -80,17 +107,30 @@ def compute_digest(folder: Path, scratch: Path | None = None) -> str:
     scratch: folder for the cache of the files' hashes, or None. Raises DataError (BaseModelMissing)
     if `folder` has no files, and OSError if a file cannot be read.
     """
-    hashes = hash_files(folder, sorted(walk_files(folder)), scratch)
+    return _compute_digest(folder, scratch, {})
+
+
+def _compute_digest(folder: Path, scratch: Path | None, known: _Hashes) -> str:
+    hashes = _update_hashes(folder, sorted(walk_files(folder)), scratch, known)
     if not hashes:
         message = f"{folder} holds no files; set model.base.path to a folder of the claim"
         raise DataError("BaseModelMissing", message)
-    return base_digest(hashes)
+    return base_digest({name: sha256 for name, (_, sha256) in hashes.items()})
 
 
 def hash_files(folder: Path, names: Iterable[str], scratch: Path | None = None) -> dict[str, str]:
     """The sha256 of each file of `names` below `folder`. `scratch` is as for `compute_digest`."""
-    known = {} if scratch is None else _read_cache(scratch)
-    hashes: dict[str, tuple[list[int], str]] = {}
+    hashes = _update_hashes(folder, names, scratch, {})
+    return {name: sha256 for name, (_, sha256) in hashes.items()}
+
+
+def _update_hashes(
+    folder: Path, names: Iterable[str], scratch: Path | None, known: _Hashes
+) -> _Hashes:
+    """Read only the files that neither `known` nor the cache has in their current state."""
+    if scratch is not None:
+        known = _read_cache(scratch) | known
+    hashes: _Hashes = {}
     for name in names:
         path = folder / name
         status = path.stat()
@@ -100,7 +140,12 @@ def hash_files(folder: Path, names: Iterable[str], scratch: Path | None = None) 
         hashes[name] = key, sha256
     if scratch is not None and not all(known.get(name) == hashes[name] for name in hashes):
         _write_cache(scratch, hashes)
-    return {name: sha256 for name, (_, sha256) in hashes.items()}
+    return hashes
+
+
+def _get_scratch() -> Path | None:
+    scratch = os.environ.get(SCRATCH_ENV)
+    return None if scratch is None else Path(scratch)
 
 
 def walk_files(folder: Path) -> Iterator[str]:
@@ -116,7 +161,7 @@ def _sha256(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _read_cache(scratch: Path) -> Mapping[str, tuple[list[int], str]]:
+def _read_cache(scratch: Path) -> _Hashes:
     try:
         document = json.loads((scratch / CACHE_FILE).read_text(encoding="utf-8"))
         return {name: ([int(n) for n in key], str(sha)) for name, (key, sha) in document.items()}
@@ -124,9 +169,7 @@ def _read_cache(scratch: Path) -> Mapping[str, tuple[list[int], str]]:
         return {}  # without a valid cache, `compute_digest` hashes the files again
 
 
-def _write_cache(scratch: Path, hashes: Mapping[str, tuple[list[int], str]]) -> None:
-    with contextlib.suppress(
-        OSError
-    ):  # without the cache the next `check_digest` only takes longer
+def _write_cache(scratch: Path, hashes: _Hashes) -> None:
+    with contextlib.suppress(OSError):  # without the cache, the next check only takes longer
         scratch.mkdir(parents=True, exist_ok=True)
         atomic.replace_file(scratch / CACHE_FILE, json.dumps(hashes))

@@ -10,6 +10,7 @@ import torch
 from transformers import AutoConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
+from fedtrain.contract import Role
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.data.counts import NOTABLE_SHARE
 from fedtrain.recipes.sft.answers import AnswerScorer, describe_empty, select_tests
@@ -93,6 +94,9 @@ class SFT(Recipe):
         return add_lora(model, tuning, rank, task_type, **options), tokenizer
 
     def inspect_model(self) -> None:
+        task = read_task()
+        if task is not None and task.role is Role.INIT:
+            return  # The probes only choose how to compute, and this task computes nothing.
         has_encoder = self.has_separate_answers
         self._head = self.model.get_output_embeddings() if has_encoder else find_head(self.model)
         # Pieces save memory and cost time, and a CPU is short of time.
@@ -102,7 +106,7 @@ class SFT(Recipe):
         self._needs_mask = has_encoder or self.model.device.type == "cpu" or needs_mask(self.model)
         prefix = find_prefix(self.tokenizer, self.args.system_prompt)
         # Sharing joins records into one row, in which a NaN would reach other people's scores.
-        if (task := read_task()) is None or task.budget is None:
+        if task is None or task.budget is None:
             self._shared = plan_sharing(self.model, prefix)
         if self.args.cache_prefix and can_cache(self.model, prefix, self.tuning):
             self.cached_prefix = prefix
