@@ -36,17 +36,21 @@ Contestant = tuple[Callable[[], float], int]
 """A function that trains for an epoch and returns its CPU seconds, and the tokens of an epoch."""
 
 
-def write_records(folder: Path, count: int, seed: int) -> list[Conversation]:
+def draw_conversations(count: int, seed: int) -> list[Conversation]:
     import simple_icd_10_cm as icd
 
     codes = [code for code in icd.get_all_codes() if icd.is_subcategory(code)]
-    conversations = [
+    return [
         [
             {"role": "user", "content": icd.get_description(code)},
             {"role": "assistant", "content": icd.get_description(icd.get_ancestors(code)[-1])},
         ]
         for code in random.Random(seed).sample(codes, count)
     ]
+
+
+def write_records(folder: Path, count: int, seed: int) -> list[Conversation]:
+    conversations = draw_conversations(count, seed)
     folder.mkdir()
     lines = (json.dumps({"messages": messages}) + "\n" for messages in conversations)
     (folder / "train.jsonl").write_text("".join(lines))

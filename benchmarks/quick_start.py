@@ -10,10 +10,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-import psutil
 import yaml
 
 from benchmarks import beside_release
+from benchmarks.federations import watching
 from benchmarks.harness.checkout import link_environment
 from fedtrain.files import hub_download
 
@@ -52,17 +52,6 @@ def copy_versions(work: Path) -> tuple[Path, Path]:
     return old, new
 
 
-def sum_memory() -> int:
-    """The proportional set size of all descendants, which counts a shared page once."""
-    total = 0
-    for process in psutil.Process().children(recursive=True):
-        try:
-            total += process.memory_full_info().pss
-        except psutil.NoSuchProcess:
-            continue  # it has exited since it was listed
-    return total
-
-
 def run_make(checkout: Path, target: str) -> Cost:
     """Run a target, and pass its output on. Raises CalledProcessError."""
     times, peak = [time.monotonic()], 0
@@ -84,7 +73,7 @@ def run_make(checkout: Path, target: str) -> Cost:
         reader = threading.Thread(target=relay, args=(process,))
         reader.start()
         while reader.is_alive():
-            peak = max(peak, sum_memory())
+            peak = max(peak, watching.sum_descendants(watching.read_pss))
             reader.join(_SAMPLE_SECONDS)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, process.args)

@@ -59,6 +59,11 @@ def clean(folder: Path, task: Task, *, ours: bool = False) -> dict[str, str]:
     for name in WORK:
         shutil.copy(Path(__file__).parent / name, folder)
     shutil.copy(digits(), folder)
+    return isolate(folder, ours=ours) | task.environment
+
+
+def isolate(folder: Path, *, ours: bool = False) -> dict[str, str]:
+    """The environment variables for processes that keep all their files in `folder`."""
     environment = inherited_env()
     # Let Python cache compiled modules, as for users; otherwise each process compiles all modules.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -66,7 +71,6 @@ def clean(folder: Path, task: Task, *, ours: bool = False) -> dict[str, str]:
         environment.pop("PYTHONPATH", None)
     return {
         **environment,
-        **task.environment,
         "BENCH_FOLDER": str(folder),
         "HOME": str(folder),
         "TMPDIR": str(folder),

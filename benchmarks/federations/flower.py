@@ -5,7 +5,9 @@ import os
 import shutil
 import subprocess
 import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from benchmarks.federations import environments, watching
 from benchmarks.federations.tasks import Marks, Measured, Task, measured
@@ -16,7 +18,7 @@ PROJECT = """
 [project]
 name = "bench"
 version = "1.0.0"
-description = "A task of benchmarks/rounds.py"
+description = "A task of fedtrain's benchmarks"
 license = "Apache-2.0"
 dependencies = ["flwr=={version}"]
 
@@ -41,54 +43,76 @@ insecure = true
 """
 
 
+class SuperLink:
+    """Starts a SuperLink, which ends with the `Watch` around it."""
+
+    def __init__(self, folder: Path, environment: Mapping[str, str], *options: str) -> None:
+        self._folder, self._port = folder, free_port()
+        self._tools, self._log = environments.peers().parent, folder / "superlink.log"
+        home = folder / "home"
+        home.mkdir()
+        (home / "config.toml").write_text(CONFIG.format(port=self._port))
+        self._environment = {
+            **environment,
+            "FLWR_HOME": str(home),
+            "FLWR_TELEMETRY_ENABLED": "0",
+            "FLWR_DISABLE_UPDATE_CHECK": "1",
+            "PATH": os.pathsep.join([str(self._tools), os.environ["PATH"]]),
+        }
+        options += ("--disable-runtime-dependency-installation", "--port", str(self._port))
+        self._start("flower-superlink", options, "superlink")
+        watching.until(lambda: environments.listens(self._port), 60, "the start of a SuperLink")
+
+    def _start(self, program: str, options: Sequence[str], name: str) -> None:
+        command = [str(self._tools / program), "--insecure", *options]
+        watching.start(command, self._folder, self._environment, name)
+
+    def connect_nodes(self, count: int) -> None:
+        for part in range(count):
+            options = ["--superlink", f"127.0.0.1:{self._port}", "--port", str(free_port())]
+            options += ["--node-config", f"partition-id={part}"]
+            self._start("flower-supernode", options, f"supernode-{part}")
+        watching.until(
+            lambda: self._log.read_text().count("Activated node") == count,
+            60,
+            "the start of Flower's SuperNodes",
+        )
+
+    def submit(self, source: Path, *options: str, invited: int, rounds: int) -> float:
+        """Start the app in `source` with `flwr run`; return the time of that command."""
+        app = self._folder / "app"
+        shutil.copytree(source, app)
+        version = environments.version("flwr")
+        project = PROJECT.format(version=version, invited=invited, rounds=rounds)
+        (app / "pyproject.toml").write_text(project)
+        began = time.time()
+        subprocess.run(
+            [self._tools / "flwr", "run", app, "bench", *options],
+            cwd=self._folder,
+            env=self._environment,
+            check=True,
+            timeout=300,
+            stdout=subprocess.DEVNULL,
+        )
+        return began
+
+    def await_result(self, limit: float) -> dict[str, Any]:
+        """What the ServerApp writes when it has saved the model. Raises TooLong."""
+        result = self._folder / "result.json"
+        watching.until(result.exists, limit, f"Flower (see {self._log})")
+        return dict(json.loads(result.read_text()))
+
+
 def run(task: Task, folder: Path) -> Measured:
     """Run a benchmark task in Flower; `total` is the seconds from `flwr run` to the saved model.
     Flower's SuperNodes have connected before `flwr run` starts.
     """
-    python = environments.peers()
-    app, home = folder / "app", folder / "home"
-    shutil.copytree(HERE, app)
-    version = environments.version("flwr")
-    project = PROJECT.format(version=version, invited=task.invited, rounds=task.rounds)
-    (app / "pyproject.toml").write_text(project)
-    home.mkdir()
-    port = free_port()
-    (home / "config.toml").write_text(CONFIG.format(port=port))
-    environment = {
-        **environments.clean(folder, task),
-        "FLWR_HOME": str(home),
-        "FLWR_TELEMETRY_ENABLED": "0",
-        "FLWR_DISABLE_UPDATE_CHECK": "1",
-        "PATH": os.pathsep.join([str(python.parent), os.environ["PATH"]]),
-    }
-    tool = str(python.parent)
+    environment = environments.clean(folder, task)
     with watching.Watch() as watch:
-        link = ["--insecure", "--disable-runtime-dependency-installation", "--port", str(port)]
-        watching.start([f"{tool}/flower-superlink", *link], folder, environment, "superlink")
-        log = folder / "superlink.log"
-        watching.until(lambda: environments.listens(port), 60, "the start of Flower's SuperLink")
-        for part in range(task.participants):
-            node = ["--insecure", "--superlink", f"127.0.0.1:{port}", "--port", str(free_port())]
-            config = ["--node-config", f"partition-id={part}"]
-            name = f"supernode-{part}"
-            watching.start([f"{tool}/flower-supernode", *node, *config], folder, environment, name)
-        watching.until(
-            lambda: log.read_text().count("Activated node") == task.participants,
-            60,
-            "the start of Flower's SuperNodes",
-        )
-        began = time.time()
-        subprocess.run(
-            [f"{tool}/flwr", "run", str(app), "bench"],
-            cwd=folder,
-            env=environment,
-            check=True,
-            timeout=task.limit,
-            stdout=subprocess.DEVNULL,
-        )
-        result = folder / "result.json"
-        watching.until(result.exists, task.limit, f"Flower with {task.name} (see {log})")
-        found = json.loads(result.read_text())
+        link = SuperLink(folder, environment)
+        link.connect_nodes(task.participants)
+        began = link.submit(HERE, invited=task.invited, rounds=task.rounds)
+        found = link.await_result(task.limit)
     marks = Marks.of_stamps(folder / "stamps")
     return measured(
         "Flower",

@@ -43,14 +43,33 @@ def adopt_orphans() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-class Watch:
-    """Measures all descendants of this process; `peak` is their peak resident memory together.
+def read_rss(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE
 
-    `peak` counts shared pages once for each process. At exit, `Watch` ends all descendants;
-    `processor` is then the processor time that the descendants used, in seconds.
+
+def read_pss(pid: int) -> int:
+    """The proportional set size, whose sum counts a shared page once. It is slower to read."""
+    lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
+    return 1024 * sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
+
+
+def sum_descendants(read: Callable[[int], int]) -> int:
+    total = 0
+    for pid in descendants():
+        with contextlib.suppress(OSError):  # it has exited since it was listed
+            total += read(pid)
+    return total
+
+
+class Watch:
+    """Measures all descendants of this process; `peak` is their peak memory together.
+
+    By default, `peak` counts shared pages once for each process. At exit, `Watch` ends all
+    descendants; `processor` is then the processor time that the descendants used, in seconds.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, read: Callable[[int], int] = read_rss, interval: float = 0.1) -> None:
+        self._read, self._interval = read, interval
         self.peak = 0
         self.processor = 0.0
         self._before = _processor_of_the_reaped()
@@ -69,12 +88,8 @@ class Watch:
         self.processor = _processor_of_the_reaped() - self._before
 
     def _sample(self) -> None:
-        while not self._stop.wait(0.1):
-            total = 0
-            for pid in descendants():
-                with contextlib.suppress(OSError):
-                    total += int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE
-            self.peak = max(self.peak, total)
+        while not self._stop.wait(self._interval):
+            self.peak = max(self.peak, sum_descendants(self._read))
 
 
 def end(grace: float = 15.0) -> None:

@@ -1,0 +1,57 @@
+"""The model and the trainer for Flower and FLARE, whose examples both use TRL's `SFTTrainer`."""
+
+import json
+import os
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import peft
+import torch
+import transformers
+
+FOLDER = Path(os.environ["BENCH_FOLDER"])
+PLAN = SimpleNamespace(**json.loads((FOLDER / "plan.json").read_text()))
+
+
+def load_model():
+    torch.manual_seed(0)
+    base = transformers.AutoModelForCausalLM.from_pretrained(PLAN.base, dtype=torch.float32)
+    lora = peft.LoraConfig(
+        r=PLAN.rank, lora_alpha=PLAN.alpha, target_modules="all-linear", task_type="CAUSAL_LM"
+    )
+    return peft.get_peft_model(base, lora)
+
+
+def load_records(part):
+    import datasets
+
+    file = f"{PLAN.data}/{part}/train.jsonl"
+    return datasets.load_dataset("json", data_files=file, split="train")
+
+
+def build_trainer(model, records, part, *, steps):
+    import trl  # the servers don't need it
+
+    class Stopwatch(transformers.TrainerCallback):
+        def on_step_begin(self, *_, **__):
+            self.began = time.monotonic()
+
+        def on_step_end(self, *_, **__):
+            with open(FOLDER / "steps", "a") as file:
+                file.write(f"{time.monotonic() - self.began}\n")
+
+    arguments = trl.SFTConfig(
+        str(FOLDER / f"trainer-{part}"),
+        max_steps=steps,
+        per_device_train_batch_size=PLAN.batch_size,
+        learning_rate=PLAN.learning_rate,
+        lr_scheduler_type="constant",
+        gradient_checkpointing=False,  # TRL's default is slower
+        bf16=False,
+        use_cpu=True,
+        save_strategy="no",
+        report_to=[],
+        disable_tqdm=True,
+    )
+    return trl.SFTTrainer(model, arguments, train_dataset=records, callbacks=[Stopwatch()])

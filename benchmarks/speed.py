@@ -1,0 +1,120 @@
+"""Times the same LoRA fine-tuning with fedtrain, Flower and FLARE, from the command to the adapter.
+
+    python -m benchmarks.speed --work FOLDER
+
+If you interrupt the command, run it again to measure the remaining systems. It needs root and
+iproute2, because the systems run in a network namespace that has only the loopback interface. Ray,
+which Flower's simulation uses, would otherwise query the metadata services of cloud providers.
+"""
+
+import argparse
+import ctypes
+import datetime
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from benchmarks import finetune, page, programs
+from benchmarks.federations import environments
+from benchmarks.federations.fine_tuning import systems
+from benchmarks.federations.fine_tuning.plan import Plan, measure_loss, write_data
+
+_CLONE_NEWNET = 0x40000000  # <linux/sched.h>
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Result:
+    cost: systems.Cost
+    loss: float
+
+
+def download_model(folder: Path) -> None:
+    import huggingface_hub
+
+    patterns = ["*.json", "*.safetensors"]
+    huggingface_hub.snapshot_download(finetune.MODEL, local_dir=folder, allow_patterns=patterns)
+
+
+def leave_network() -> None:
+    """Move this thread, and the processes that it starts, to a new network namespace."""
+    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), "cannot create a network namespace; run this as root")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=30)
+
+
+def warm_up() -> None:
+    """Read the libraries once, so that no system pays for a cold page cache or for bytecode."""
+    ours = "fedoperator.cli.main, fedtrain.recipes.sft.recipe, fedtrain.recipes.training.script"
+    theirs = "flwr, nvflare.client.hf, ray, trl.trainer.sft_trainer"
+    for python, modules in ((sys.executable, ours), (environments.peers(), theirs)):
+        environment = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}
+        subprocess.run(
+            [python, "-c", f"import {modules}"], check=True, env=environment, timeout=900
+        )
+
+
+def measure(system: str, plan: Plan, work: Path) -> Result:
+    """Run a system, unless `work` has its result."""
+    folder, file = work / system, work / f"{system}.json"
+    if not file.exists():
+        shutil.rmtree(folder, ignore_errors=True)
+        print(f"{system}: running in {folder}", file=sys.stderr, flush=True)
+        page.wait_for_quiet(30)
+        cost = systems.measure(system, plan, folder)
+        result = Result(cost=cost, loss=measure_loss(plan, folder / systems.ADAPTER))
+        file.write_text(json.dumps(asdict(result)))
+    stored = json.loads(file.read_text())
+    return Result(cost=systems.Cost(**stored["cost"]), loss=stored["loss"])
+
+
+def format_table(results: Mapping[str, Result]) -> str:
+    rows = [
+        "| | Total | In steps | Outside steps | Share in steps | Memory | Held-out loss |",
+        "|---|---|---|---|---|---|---|",
+    ]
+    for name, result in results.items():
+        total, in_steps = result.cost.total, result.cost.in_steps
+        times = f"{total:.0f} s | {in_steps:.0f} s | {total - in_steps:.0f} s"
+        memory = f"{result.cost.memory / 2**30:.1f} GiB"
+        rows.append(f"| {name} | {times} | {in_steps / total:.0%} | {memory} | {result.loss:.3f} |")
+    return "\n".join(rows)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("--work", type=Path, required=True, metavar="FOLDER", help="keeps the data and the runs")
+    add("--rounds", type=int, default=5)
+    add("--steps", type=int, default=5, help="in each round")
+    add("--system", action="append", choices=systems.SYSTEMS, help="measure only these")
+    options = parser.parse_args()
+    # Exit normally at SIGTERM, so that the systems' processes are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    base = options.work.resolve() / "base"
+    work = base.with_name(f"{options.rounds}x{options.steps}")  # no plan reuses another's results
+    plan = Plan(base=str(base), data=str(work / "data"), rounds=options.rounds, steps=options.steps)
+    programs.require("ip")
+    download_model(base)
+    write_data(plan)
+    environments.peers()
+    leave_network()
+    warm_up()
+    began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
+    results = {name: measure(name, plan, work) for name in options.system or systems.SYSTEMS}
+    versions = page.versions(finetune.PACKAGES)
+    versions += f", Flower {environments.version('flwr')}, FLARE {environments.version('nvflare')}"
+    initial = f"Before training, the loss is {measure_loss(plan, None):.3f}."
+    heading = [f"# LoRA fine-tuning, {plan.rounds} rounds of {plan.steps} steps, {today}", began]
+    page.write(f"{today}-speed.md", [*heading, versions, format_table(results), initial])
+
+
+if __name__ == "__main__":
+    main()
