@@ -63,8 +63,7 @@ def split_codes() -> dict[str, list[str]]:
         while len(parts[name]) < size:
             parts[name] += remaining.pop()[: size - len(parts[name])]
     for code in (code for category in remaining for code in category):
-        usual = next(name for name, own in HOSPITALS.items() if code[0] in own)
-        parts[usual if rng.random() < 0.85 else rng.choice(list(HOSPITALS))].append(code)
+        parts[_PREPARE["choose_hospital"](code, rng)].append(code)
     return parts
 
 

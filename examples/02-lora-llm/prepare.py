@@ -29,6 +29,13 @@ HOSPITALS = {"north": "IJ", "south": "GK", "west": "LN"}
 TESTS_PER_SPECIALTY = 20
 
 
+def choose_hospital(code: str, rng: random.Random) -> str:
+    """Usually the hospital whose specialty the diagnosis is, and otherwise any of them."""
+    if rng.random() < 0.85:
+        return next(name for name, own in HOSPITALS.items() if code[0] in own)
+    return rng.choice(list(HOSPITALS))
+
+
 def choose_codes() -> tuple[dict[str, list[str]], list[str]]:
     """Return each hospital's codes for training, and the codes on which all of them test."""
     rng = random.Random(0)  # noqa: S311 (the same data on every machine)
@@ -41,10 +48,8 @@ def choose_codes() -> tuple[dict[str, list[str]], list[str]]:
         # The diagnoses of a category are nearly the same words, so whole categories are held out.
         if zlib.crc32(code[:3].encode()) % 5 == 0:
             held_out[code[0]].append(code)
-        elif rng.random() < 0.85:
-            training[next(name for name, own in HOSPITALS.items() if code[0] in own)].append(code)
         else:
-            training[rng.choice(list(HOSPITALS))].append(code)
+            training[choose_hospital(code, rng)].append(code)
     rows = zip(*(some[:TESTS_PER_SPECIALTY] for some in held_out.values()), strict=True)
     return training, [code for row in rows for code in row]
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from fedoperator.cli import parsing
-from fedoperator.client import manifest
+from fedoperator.client import cluster_fields, manifest
 from fedoperator.client.manifest import UnreadableError
 from fedoperator.common import escape
 from fedoperator.common.formatting import pluralize
@@ -87,24 +87,7 @@ def _list_remarks(
 ) -> Iterator[str]:
     yield from manifest.find_warnings(document, found)
     if for_cluster and not manifest.is_site(document):
-        yield from _describe_risky_defaults(document["spec"])
-
-
-def _describe_risky_defaults(spec: dict[str, Any]) -> Iterator[str]:
-    """These defaults are released and so must stay. Setting a field silences its remark."""
-    quorum, exchange = spec.get("quorum") or {}, spec.get("exchange") or {}
-    if len(spec["participants"]) > 1 and spec["rounds"] and "minimum" not in quorum:
-        yield (
-            "spec.quorum.minimum is not set, so a round goes on with a single update if the other "
-            "participants fail; set it to the number that a model needs"
-        )
-    if spec["rounds"] and "deadline" not in quorum:
-        yield "spec.quorum.deadline is not set, so a round waits for a hung pod for ever"
-    if "size" in exchange and "accessModes" not in exchange:
-        yield (
-            "spec.exchange.accessModes is not set, so the StorageClass must offer ReadWriteMany, "
-            "which most default ones don't; on one node, set [ReadWriteOnce]"
-        )
+        yield from cluster_fields.describe_risky_defaults(document["spec"])
 
 
 def _describe_valid(document: dict[str, Any]) -> str:
