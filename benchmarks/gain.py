@@ -147,6 +147,8 @@ def format_table(results: Mapping[str, Result], sizes: Mapping[str, int]) -> str
             judged = gain.judge(Measured(together=shared, alone=one.scores, records=records))
             assert judged is not None, "both models have an accuracy"
             verdict = gain_text.describe(judged)
+            if name == "pooled":
+                verdict = verdict.replace("alone", name)
         progress = f"{sizes[name]} | {one.epochs:g} | {one.best_epoch:g}"
         scores = f"{one.scores['accuracy']:.3f} | {one.scores['loss']:.3f}"
         rows.append(f"| {name} | {progress} | {scores} | {verdict} |")
@@ -162,7 +164,8 @@ def main() -> None:
     )
     parser.add_argument("--epochs", type=float, default=EPOCHS, help="train at most this long")
     options = parser.parse_args()
-    work, parts = options.work.resolve(), split_codes()
+    work = options.work.resolve() / f"{options.epochs:g}-epochs"  # no other length reuses its tests
+    parts = split_codes()
     write_data(work, parts)
     began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
     results = {"together": train("together", list(HOSPITALS), work, options.epochs)}

@@ -24,6 +24,7 @@ from benchmarks import finetune, page, programs
 from benchmarks.federations import environments
 from benchmarks.federations.fine_tuning import systems
 from benchmarks.federations.fine_tuning.plan import Plan, measure_loss, write_data
+from fedtrain.recipes.training.loading import has_fast_bf16
 
 _CLONE_NEWNET = 0x40000000  # <linux/sched.h>
 
@@ -100,7 +101,9 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     base = options.work.resolve() / "base"
     work = base.with_name(f"{options.rounds}x{options.steps}")  # no plan reuses another's results
-    plan = Plan(base=str(base), data=str(work / "data"), rounds=options.rounds, steps=options.steps)
+    os.environ["CUDA_VISIBLE_DEVICES"] = ""
+    lengths = {"rounds": options.rounds, "steps": options.steps}
+    plan = Plan(base=str(base), data=str(work / "data"), bf16=has_fast_bf16(), **lengths)
     programs.require("ip")
     download_model(base)
     write_data(plan)
@@ -112,6 +115,7 @@ def main() -> None:
     versions = page.versions(finetune.PACKAGES)
     versions += f", Flower {environments.version('flwr')}, FLARE {environments.version('nvflare')}"
     initial = f"Before training, the loss is {measure_loss(plan, None):.3f}."
+    initial += f" All systems computed in {'bfloat16' if plan.bf16 else 'float32'}."
     heading = [f"# LoRA fine-tuning, {plan.rounds} rounds of {plan.steps} steps, {today}", began]
     page.write(f"{today}-speed.md", [*heading, versions, format_table(results), initial])
 

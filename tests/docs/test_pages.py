@@ -83,11 +83,12 @@ def test_the_readme_and_the_manual_stay_short() -> None:
 
 
 def test_only_the_upgrade_guide_and_the_benchmarks_name_old_versions() -> None:
-    for page in [ROOT / "README.md", *DOCS.rglob("*.md"), *ROOT.glob("examples/*/README.md")]:
+    readmes = [ROOT / "README.md", *ROOT.glob("examples/*/README.md"), *ROOT.glob("charts/*/*.md")]
+    for page in [*readmes, *DOCS.rglob("*.md")]:
         text = page.read_text()
         is_exempt = page.name == "upgrade.md" or page.parent.name == "benchmarks"
         if not is_exempt and "<!-- Generated " not in text:
-            assert not re.search(r"(?<![\d.])0\.[1-4]\.0\b", text), page
+            assert not re.search(r"(?<![\d.])0\.[1-4](\.0\b| agent)", text), page
 
 
 def test_every_field_of_a_training_is_in_the_reference() -> None:

@@ -157,7 +157,7 @@ def test_whoever_did_better_alone_is_pointed_out(metric: str, loser: str) -> Non
     ]
     rows.append({"name": "east", "together": {metric: 0.9}})
     words = read_card("gain", a_training(spec=ALONE, baselines={"round": 3, "participants": rows}))
-    assert f"1 of 3 participants gained (untested) Better alone: {loser}." in words
+    assert f"1 of 3 participants gained (significance not tested) Better alone: {loser}." in words
     assert "Too close to tell: west." in words
     assert "Could not be compared: east." in words
 

@@ -59,8 +59,8 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
     described = capsys.readouterr().out
     rows = [line.split() for line in described.splitlines()]
     assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER", "ADAPTED", "EPSILON"] in rows
-    assert "north  better alone (untested): loss" in described
-    assert "better alone (untested): loss" in LocalRun(federation.out)._repr_html_()
+    assert "north  better alone (significance not tested): loss" in described
+    assert "better alone (significance not tested): loss" in LocalRun(federation.out)._repr_html_()
     assert "nothing to compare" not in described
     shown = [
         f"{own['loss']:.4g}" for own in (north.initial, north.alone, north.together, north.adapted)

@@ -107,7 +107,7 @@ def test_the_verdict_considers_both_baselines(right, verdict) -> None:
 )
 def test_what_is_no_share_of_the_records_is_untested(measured: Measured) -> None:
     found = gain.judge(measured)
-    assert gain_text.name_verdict(found) == "gained (untested)"
+    assert gain_text.name_verdict(found) == "gained (significance not tested)"
     assert gain_text.choose_tone([found]) == "plain"
 
 

@@ -11,12 +11,16 @@ TEST_RECORDS = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """base, data: folders. Each participant has as many records as it trains on in all rounds."""
+    """base, data: folders. Each participant has as many records as it trains on in all rounds.
+
+    bf16: whether the base model and the computation are in bfloat16, which the recipe decides.
+    """
 
     base: str
     data: str
     rounds: int
     steps: int
+    bf16: bool = False
     participants: int = 2
     batch_size: int = 4
     learning_rate: float = 0.0005

@@ -95,7 +95,7 @@ def run_flower(plan: Plan, folder: Path) -> float:
 
 
 SYSTEMS: Mapping[str, Callable[[Plan, Path], float]] = {
-    "fedtrain": partial(run_fedtrain, pods="Resident"),
+    "fedtrain-Resident": partial(run_fedtrain, pods="Resident"),
     "FLARE": run_flare,
     "Flower": run_flower,
     "fedtrain-PerRound": partial(run_fedtrain, pods="PerRound"),
@@ -118,7 +118,6 @@ def measure(system: str, plan: Plan, folder: Path) -> Cost:
 def _build_environment(folder: Path, *, ours: bool = False) -> dict[str, str]:
     return environments.isolate(folder, ours=ours) | {
         "OMP_NUM_THREADS": "1",
-        "CUDA_VISIBLE_DEVICES": "",
         "HF_HUB_OFFLINE": "1",
     }
 

@@ -10,14 +10,15 @@ from fedoperator.verdicts.gain import Gain, Gains, Verdict
 
 ALL = "all together"
 UNTESTED = (
-    "An untested difference may be chance: only an accuracy over a known number of test records "
-    "can be tested."
+    "A difference may be chance if its significance was not tested, which is possible only for an "
+    "accuracy over a known number of test records."
 )
+_NOT_TESTED = "(significance not tested)"
 UNKNOWN_DIRECTION = "It is not known whether more or less of these scores is better."
 
 
 def name_verdict(gain: Gain) -> str:
-    return gain.verdict.value + ("" if gain.interval else " (untested)")
+    return gain.verdict.value + ("" if gain.interval else f" {_NOT_TESTED}")
 
 
 def describe_evidence(gain: Gain) -> str:
@@ -28,7 +29,7 @@ def describe_evidence(gain: Gain) -> str:
         low, high = map(_format_points, gain.interval)
         text += f"; 95% interval {low} to {high} points"
     if gain.objection:
-        text += f"; but {_describe_scores(gain.objection)} (untested)"
+        text += f"; but {_describe_scores(gain.objection)} {_NOT_TESTED}"
     less = gain.criterion.less_is_better
     if guess_less_is_better(gain.criterion.metric) not in (None, less):
         text += f"; the training says that {direction.describe(less)}, despite the metric's name"
@@ -52,7 +53,8 @@ def summarize(gains: Gains, over: str = "") -> str:
         counted = [one for one in found if one.verdict is Verdict.GAINED]
         text = f"{len(counted)} of {pluralize(len(found), 'participant')} gained{over}"
     if untested := sum(one.interval is None for one in counted):
-        text += " (untested)" if untested == len(counted) else f" ({untested} untested)"
+        some = f"(significance not tested for {untested})"
+        text += f" {_NOT_TESTED if untested == len(counted) else some}"
     return text
 
 

@@ -387,7 +387,9 @@ def test_figures_belong_to_the_models_that_were_measured(site: Site) -> None:
     assert "| loss | north | 3 | 1.5 | 1 |" in section
     assert r"| `<b>\x1b` | north | - | 0 | - |" in section
     assert "bad" not in section
-    assert "gained (untested): loss 1 against 1.5 alone, on 20 test records" in section
+    assert (
+        "gained (significance not tested): loss 1 against 1.5 alone, on 20 test records" in section
+    )
     counted = figures.select(entry, "final")["north"].records
     assert counted == {"initial": 20, "alone": 20, "together": 20}
     section = figures.render_section(entry, figures.select(entry, "never evaluated"))

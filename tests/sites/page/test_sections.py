@@ -108,7 +108,9 @@ def test_a_trial_of_an_earlier_request_does_not_vouch_for_this_one(site: OwnedSi
 )
 def test_a_gain_is_claimed_only_where_it_is_known(alone, together, verdict) -> None:
     found = outcomes.describe_gain(Measured(alone=alone, together=together))
-    assert found.verdict == (verdict if "unknown" in verdict else f"{verdict} (untested)")
+    assert found.verdict == (
+        verdict if "unknown" in verdict else f"{verdict} (significance not tested)"
+    )
 
 
 @pytest.mark.parametrize(("phase", "said"), [("Failed", "failed in"), ("Succeeded", "cannot say")])

@@ -24,6 +24,9 @@ UNREADABLE = "save_pretrained() lets only the owner read its files: run chmod -R
 
 CACHE_FILE = "base-model.json"
 
+_BLOCK = 4 * 2**20
+"""Bytes to hash at once. After each block, a thread may have to wait 5 ms for the GIL."""
+
 _Hashes = dict[str, tuple[list[int], str]]
 """For each file's name: its size, time and inode, and its sha256."""
 
@@ -157,8 +160,11 @@ def walk_files(folder: Path) -> Iterator[str]:
 
 
 def _sha256(path: Path) -> str:
+    digest = hashlib.sha256()
     with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+        while block := file.read(_BLOCK):
+            digest.update(block)
+    return digest.hexdigest()
 
 
 def _read_cache(scratch: Path) -> _Hashes:

@@ -18,6 +18,7 @@ if __name__ == "__main__":
         launch_external_process=True,
         server_expected_format=ExchangeFormat.PYTORCH,
         key_metric="",
+        enable_tensor_disk_offload=True,
     )
     recipe.add_server_file("flare_model.py")
     workspace = str(Path("flare").resolve())

@@ -16,7 +16,8 @@ PLAN = SimpleNamespace(**json.loads((FOLDER / "plan.json").read_text()))
 
 def load_model():
     torch.manual_seed(0)
-    base = transformers.AutoModelForCausalLM.from_pretrained(PLAN.base, dtype=torch.float32)
+    dtype = torch.bfloat16 if PLAN.bf16 else torch.float32
+    base = transformers.AutoModelForCausalLM.from_pretrained(PLAN.base, dtype=dtype)
     lora = peft.LoraConfig(
         r=PLAN.rank, lora_alpha=PLAN.alpha, target_modules="all-linear", task_type="CAUSAL_LM"
     )
@@ -48,7 +49,7 @@ def build_trainer(model, records, part, *, steps):
         learning_rate=PLAN.learning_rate,
         lr_scheduler_type="constant",
         gradient_checkpointing=False,  # TRL's default is slower
-        bf16=False,
+        bf16=PLAN.bf16,
         use_cpu=True,
         save_strategy="no",
         report_to=[],

@@ -45,6 +45,7 @@ _COMMENTS = {
     "spec.adapters": "LoRA; leave out to train all weights",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
     "spec.privacy.keyHolders": "both must help to open a round's sum",
+    "spec.quorum": "every round needs every participant",
     "spec.exchange": "only a cluster needs this",
 }
 _BLOCKS = {"metadata", "spec", "spec.model", "spec.recipe", "spec.recipe.data", "spec.privacy"}
@@ -174,6 +175,7 @@ def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
     spec: dict[str, Any] = {
         "model": {"base": base},
         "recipe": recipe,
+        "quorum": {"minimum": len(names)},
         "evaluation": {"by": "Participants", "baselines": baselines},
         "participants": [{"name": name, "data": {"claimName": name}} for name in names],
         "exchange": {"size": "10Gi", "accessModes": ["ReadWriteOnce"]},
@@ -181,7 +183,6 @@ def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
     if len(names) <= MOST_RESIDENT:
         spec["pods"] = "Resident"
     if choices.epsilon is not None:
-        spec["quorum"] = {"minimum": len(names)}
         spec["privacy"] = {
             "budget": {"epsilon": choices.epsilon, "delta": _choose_delta(result)},
             "noise": "Shared",
