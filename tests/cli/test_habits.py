@@ -72,6 +72,18 @@ def test_the_help_fits_one_screen_and_hides_only_rare_commands(capsys, monkeypat
     assert run_until_exit(capsys, "") == (2, printed)
 
 
+def test_an_unknown_flag_shows_the_usage_of_its_command(capsys):
+    code, printed = run_until_exit(capsys, "models list runs/first --contxt")
+    assert code == 2
+    assert printed.startswith("usage: fedtrain models list")
+    assert printed.endswith("unrecognized arguments: --contxt; did you mean --context?\n")
+
+
+def test_bash_completes_a_path_after_f(capsys):
+    assert main.main(["completion", "bash"]) == 0
+    assert "_shtab_fedtrain_apply__f_COMPGEN=_shtab_compgen_files" in capsys.readouterr().out
+
+
 def test_help_is_also_a_word(capsys):
     assert run_until_exit(capsys, "help site run") == run_until_exit(capsys, "site run --help")
 

@@ -67,8 +67,7 @@ def _dispatch(arguments: list[str]) -> int:
     parser = build_parser(plugin=Path(sys.argv[0]).name == PLUGIN, modules=modules)
     if not arguments:
         parser.exit(2, parser.format_help())
-    habits.check_command(parser, arguments)
-    options = parser.parse_args(arguments)
+    options = habits.parse(parser, arguments)
     try:
         code: int = options.act(options)
         sys.stdout.flush()

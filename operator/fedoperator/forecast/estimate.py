@@ -83,7 +83,7 @@ def build_forecast(
     spec: TrainingSpec, name: str, model: ModelSize | None, defaults: PodDefaults = BUILT_IN
 ) -> Forecast:
     run = simulate(spec, name, defaults=defaults)
-    busiest = max(run.pods, key=lambda n: (run.pods[n].total(), -n))
+    busiest = max(run.pods, key=lambda n: (run.pods[n].total(), run.pods[n][Role.TRAIN], -n))
     counted = Counter[Role]()
     for counts in run.pods.values():
         counted.update(counts)

@@ -26,6 +26,9 @@ def add_parser(commands: parsing.Commands) -> None:
 def run(shell: str, parser: argparse.ArgumentParser) -> int:
     import shtab
 
+    commands = habits.list_subcommands(parser)
+    for name in habits.TAKE_MANIFESTS:  # `habits.normalize` takes -f before the parser sees it
+        commands[name].add_argument(*habits.FILE_FLAGS, metavar="FILE", help="the manifest")
     for action in _list_paths(parser):
         action.complete = shtab.FILE  # type: ignore[attr-defined]
     print(shtab.complete(parser, shell=shell))

@@ -21,8 +21,9 @@ from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE, SCHEMA_FILE
 _HEADER_LIMIT = 100 * 2**20
 _MULTIPLIERS = {"": 1, "k": 10**3, "M": 10**6, "B": 10**9, "G": 10**9, "T": 10**12}
 UNKNOWN = (
-    "pass --parameters (e.g. 100M), or --model with a safetensors file, index or directory, "
-    "or the --out directory of an earlier run"
+    "pass --parameters with the number that is trained (e.g. 100M; with LoRA or freezeBase, leave "
+    "out the base model), or --model with a local safetensors file or directory, or with the --out "
+    "directory of an earlier run"
 )
 
 
