@@ -215,7 +215,8 @@ def test_no_value_is_without_effect(text_of, path):
     other = (not default) if isinstance(default, bool) else OTHERWISE[".".join(path)]
     assert other != default
     one, two = (text_of(put(base, path, value)) for value in (default, other))
-    assert one != two
+    # `enabled` is only there for the condition of an umbrella chart.
+    assert (one == two) is (path == ("enabled",))
 
 
 REQUIRED = {
