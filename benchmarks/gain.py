@@ -22,7 +22,7 @@ import yaml
 from benchmarks import page
 from benchmarks.shared_noise.runs import read_status, run_training
 from fedoperator.cli import main as command
-from fedoperator.verdicts import gain, gain_text
+from fedoperator.verdicts import gain
 from fedoperator.verdicts.measured import Measured
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "02-lora-llm"
@@ -136,22 +136,22 @@ def score_on_test_set(out: Path, number: int) -> dict[str, float]:
 def format_table(results: Mapping[str, Result], sizes: Mapping[str, int]) -> str:
     """A row for each training, with the verdict on the shared model when compared with it."""
     rows = [
-        "| | Records | Epochs | Best after | Accuracy | Loss | Together, compared with it |",
-        "|---|---|---|---|---|---|---|",
+        "| | Records | Epochs | Best after | Accuracy | Loss | Verdict | Lead, 95% interval |",
+        "|---|---|---|---|---|---|---|---|",
     ]
     records = dict.fromkeys(("together", "alone"), HELD_OUT["test"])
     for name, one in results.items():
-        verdict = ""
+        verdict = lead = ""
         if name != "together":
             shared = results["together"].scores
             judged = gain.judge(Measured(together=shared, alone=one.scores, records=records))
             assert judged is not None, "both models have an accuracy"
-            verdict = gain_text.describe(judged)
-            if name == "pooled":
-                verdict = verdict.replace("alone", name)
+            assert judged.interval is not None, "the number of test records is known"
+            low, high = judged.interval
+            verdict, lead = judged.verdict.value, f"{100 * low:+.1f} to {100 * high:+.1f} points"
         progress = f"{sizes[name]} | {one.epochs:g} | {one.best_epoch:g}"
         scores = f"{one.scores['accuracy']:.3f} | {one.scores['loss']:.3f}"
-        rows.append(f"| {name} | {progress} | {scores} | {verdict} |")
+        rows.append(f"| {name} | {progress} | {scores} | {verdict} | {lead} |")
     return "\n".join(rows)
 
 

@@ -23,4 +23,4 @@ def test_only_a_lead_beyond_chance_counts_as_a_gain():
     *_, north, pooled = gain.format_table(results, dict.fromkeys(results, 300)).splitlines()
     assert north.startswith("| north | 300 | 5 | 3.5 | 0.600 | 0.200 | gained")
     assert "| too close to tell" in pooled
-    assert "against 0.78 pooled" in pooled
+    assert pooled.endswith("| 0.780 | 0.200 | too close to tell | -3.7 to +7.6 points |")

@@ -127,6 +127,16 @@ def test_other_models_keep_a_row_for_each_record(tmp_path, capfd, kind, config, 
     assert [rows for rows, _ in recipe.shapes] == [3, 1 if cause == "dropout" else 3]
 
 
+def test_only_a_task_that_computes_probes_the_model(tmp_path, monkeypatch):
+    probed = []
+    monkeypatch.setattr("fedtrain.recipes.sft.recipe.find_head", probed.append)
+    site = Site(tmp_path, monkeypatch)
+    site.begin(SYSTEM)
+    assert probed == []
+    site.run(site.task(steps=1))
+    assert len(probed) == 1
+
+
 def test_packed_rows_and_long_records_stay_as_they_are(tmp_path):
     shared = a_recipe(tmp_path)._shared
     (packed,) = pack_batch(pad_records(RECORDS), size=None, tokens=100)
