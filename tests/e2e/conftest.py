@@ -1,4 +1,4 @@
-"""Installs the operator with its chart on a real cluster, once for all tests of this folder."""
+"""Installs the operator with its chart on a real cluster, for the tests of this folder."""
 
 from collections.abc import Iterator
 
@@ -10,16 +10,22 @@ from tests.support.e2e import NAMESPACE, OwnCluster, install, own_cluster
 
 
 @pytest.fixture(scope="session")
-def installed(dev_cluster: None) -> Iterator[str]:
-    """Install the chart in a namespace that enforces *restricted*, and store a training script in a
-    ConfigMap.
+def clean_namespace(dev_cluster: None) -> Iterator[None]:
+    """Remove the tests' namespace before the first test that uses it, and after the last."""
+    stack.kubectl("delete", "namespace", NAMESPACE, "--ignore-not-found", seconds=150)
+    yield
+    stack.uninstall(namespace=NAMESPACE)
 
-    The fixture returns the image for participants whose scripts need no torch.
+
+@pytest.fixture(scope="module")
+def installed(clean_namespace: None) -> str:
+    """Install the chart in a namespace that enforces *restricted*, and store a training script in a
+    ConfigMap. Return the image for participants whose scripts need no torch.
+
+    Each module installs the chart again, because an earlier one may have changed or removed it.
     """
     assert settings.settings().number not in settings.TEMPORARY, "this module has its own cluster"
-    stack.kubectl("delete", "namespace", NAMESPACE, "--ignore-not-found", seconds=150)
-    yield install()
-    stack.uninstall(namespace=NAMESPACE)
+    return install()
 
 
 @pytest.fixture(scope="module")
