@@ -209,7 +209,7 @@ def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway
     agent: Agent,
 ) -> None:
     first = agent.start("--yes")
-    until(lambda: "connected" in agent.said)
+    until(lambda: "connected" in agent.said and agent.said.endswith("\n"))
     before = agent.said
     assert agent.start("--yes").wait(timeout=30) == 1
     added = agent.said.removeprefix(before)
