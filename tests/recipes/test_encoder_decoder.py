@@ -113,7 +113,7 @@ def test_the_cards_code_opens_a_model_with_the_reported_loss(site, tmp_path, kin
         site.patch.chdir(folder)
         exec(choose_code(folder), names := {})
         assert compute_loss(names["model"], folder).item() == pytest.approx(loss, rel=1e-4)
-        assert len(names["output"][0]) > 1
+        assert len(names["output"]) > 1
     config = json.loads((folders[lora] / "config.json").read_text())
     assert config["tie_word_embeddings"] == (kind == "bart")
 

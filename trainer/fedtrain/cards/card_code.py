@@ -110,12 +110,14 @@ def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
     writes_text = task == "CAUSAL_LM" or (is_multimodal and (export / RECIPE_FILE).exists())
     if writes_text or architecture.endswith(("ForCausalLM", "LMHeadModel")):
         auto = "AutoModelForImageTextToText" if is_multimodal else "AutoModelForCausalLM"
-        use = [_decode_greedily(export, is_adapter=bool(adapter)), *_ask(export, system_prompt)]
+        settings = _decode_greedily(export, _find_length(export), is_adapter=bool(adapter))
+        use = [settings, *_ask(export, system_prompt)]
         config = {}  # A language model needs no other config than that of its base model.
     elif architecture.endswith(_TEXT_TO_TEXT):
+        length = _fit_into_decoder(_find_length(export), config)
         auto, config = "AutoModelForSeq2SeqLM", {}
         use = [
-            _decode_greedily(export, is_adapter=bool(adapter), further=_START),
+            _decode_greedily(export, length, is_adapter=bool(adapter), further=_START),
             *_define_system(system_prompt),
             _PROMPT.format(text=r'system + "\nYour text"' if system_prompt else '"Your text"'),
             _ANSWER_AFTER_BOS if architecture.startswith("Bart") else _ANSWER,
@@ -154,13 +156,13 @@ def _name_class(auto: str | None) -> str:
     return f"transformers.{auto}" if auto else "getattr(transformers, config.architectures[0])"
 
 
-def _decode_greedily(export: Path, *, is_adapter: bool, further: str = "") -> str:
+def _decode_greedily(export: Path, length: int, *, is_adapter: bool, further: str = "") -> str:
     saved = "model.generation_config"
     if is_adapter and (export / "generation_config.json").exists():
         # It has the token that ends an answer, and PEFT does not load it.
         saved = "transformers.GenerationConfig.from_pretrained(folder)"
     owner = "base" if is_adapter else "model"
-    return _GREEDY.format(saved=saved, owner=owner, length=_find_length(export), further=further)
+    return _GREEDY.format(saved=saved, owner=owner, length=length, further=further)
 
 
 def _find_length(export: Path) -> int:
@@ -170,6 +172,12 @@ def _find_length(export: Path) -> int:
     if type(max_length) is not int:
         max_length = RECIPES["SFT"].settings["maxLength"]
     return choose_answer_length(int(option[1]) if option else None, max_length)
+
+
+def _fit_into_decoder(length: int, config: Mapping[str, Any]) -> int:
+    """BART and Pegasus fail beyond their last position, and up to two tokens precede an answer."""
+    positions = config.get("max_position_embeddings")
+    return min(length, positions - 2) if type(positions) is int else length
 
 
 def _list_arguments(export: Path) -> list[str]:
