@@ -123,4 +123,5 @@ def test_the_dashboard_has_an_answer_to_each_query(metrics):
     alone = 'fedtrain_baseline_metric{model="alone"}'
     e2e.wait_until("the last scrape", lambda: metrics.over(alone, 10, 2), seconds=60)
     silent = {panel for panel, _ in list_silent("per-round") & list_silent("compared")}
-    assert silent == {"Missing", "Epsilon", "Privacy budget", "GPU memory"}
+    of_other_exporters = {"CPU", "Pod memory", "GPU utilization", "GPU memory in use"}
+    assert silent == {"Missing", "Epsilon", "Privacy budget", "GPU memory", *of_other_exporters}
