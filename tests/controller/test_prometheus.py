@@ -2,6 +2,7 @@
 
 The operator is a process on a real API server; the test simulates the Job controller and the
 kubelet. One training goes through every problem that has an alert, and continues after each alert.
+A second training fails for good.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ from devcluster import dashboard_queries
 from devcluster.prometheus import Course, Prometheus, prometheus
 from devcluster.replica import Replica
 from fedoperator.kube import api_session
-from fedoperator.resources.labels import ROLE_LABEL
+from fedoperator.resources.labels import ROLE_LABEL, TRAINING_LABEL
 from generate import metrics
 from tests.support.controller import job_statuses
 from tests.support.controller.harness import NAME, ControllerHarness, Object, a_training
@@ -41,6 +42,8 @@ OPTIONAL = dashboard_queries.OPTIONAL
 tests/controller/test_metrics.py."""
 EVERY = 2.0
 """Seconds between two scrapes, and between two evaluations of the rules."""
+DOOMED = "doomed"
+"""The training whose script fails to create the initial model."""
 LIMIT = 60.0
 """Time limit in seconds for each step of the test."""
 
@@ -48,11 +51,11 @@ LIMIT = 60.0
 @dataclass(kw_only=True)
 class Watched:
     """The data in Prometheus at the end of the test. answers: results of the dashboards' queries,
-    by panel and expression."""
+    by query."""
 
     names: set[str]
     firing: list[Course]
-    answers: dict[tuple[str, str], list[Course]]
+    answers: dict[dashboard_queries.Expression, list[Course]]
     scraped: str
     left: list[object]
 
@@ -92,6 +95,9 @@ class Run:
             await self.harness.mark_ready(name)
             return
         role, task = job["metadata"]["labels"][ROLE_LABEL], job_statuses.task(job)
+        if role == "init" and job["metadata"]["labels"][TRAINING_LABEL] == DOOMED:
+            await self.harness.fail(name, 64, "NoRounds", "as it was to")
+            return
         if role == "train" and self.holds:
             return
         number = task.get("round", 0)
@@ -149,7 +155,7 @@ async def lived(kubeconfig: Path, folder: Path) -> Watched:
             return Watched(
                 names=server.names(),
                 firing=server.over('ALERTS{alertstate="firing"}', seconds),
-                answers={(e.panel, e.text): server.over(e.text, seconds) for e in asked},
+                answers={e: server.over(e.text, seconds) for e in asked},
                 scraped=scraped,
                 left=server.query("ALERTS"),
             )
@@ -202,6 +208,9 @@ async def everything_happens(run: Run, operator: Replica) -> str:
     run.holds = False
     succeeded = 'phase="Succeeded"'
     await run.until(lambda: operator.metric("fedtrain_training_phase", succeeded) == 1, "the end")
+    await harness.apply(a_training(retries=0) | {"metadata": {"name": DOOMED}})
+    await run.until(fires("FedtrainTrainingFailed"), "the second training has failed")
+    await harness.delete("federatedtrainings", DOOMED)
     await run.until(fires(), "nothing is left to tell")
     operator.process.send_signal(signal.SIGSTOP)
     await run.until(fires("FedtrainOperatorNotReconciling"), "the operator hangs")
@@ -243,10 +252,10 @@ def test_no_metric_of_ours_is_missing_in_the_table(watched):
 
 def test_every_question_of_the_dashboards_has_an_answer(watched):
     silent = [
-        asked
+        (asked.panel, asked.text)
         for asked, answer in watched.answers.items()
-        if "fedtrain_gateway_" not in asked[1]  # no gateway runs in this test
-        if not OPTIONAL.search(asked[1])
+        if "fedtrain_gateway_" not in asked.text  # no gateway runs in this test
+        if not asked.is_optional
         if not any(not math.isnan(value) for _, course in answer for value in course.values())
     ]
     assert silent == []
