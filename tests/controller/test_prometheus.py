@@ -1,8 +1,8 @@
 """Tests every metric, dashboard query and alert of the operator with a real Prometheus.
 
 The operator is a process on a real API server; the test simulates the Job controller and the
-kubelet. One training goes through every problem that has an alert, and continues after each alert.
-A second training fails for good.
+kubelet. One training goes through every problem from which it can recover, and continues after
+each alert. A second training fails for good.
 """
 
 import asyncio

@@ -104,6 +104,17 @@ def test_a_model_without_a_config_opens_as_tensors(a_training, tmp_path, monkeyp
     assert names["tensors"]["w"].tolist() == [1, 1, 1]
 
 
+@pytest.mark.parametrize(("positions", "length"), [(64, 62), (1024, 256), ("INJECTED", 256)])
+def test_an_answer_fits_into_the_positions_of_the_decoder(tmp_path, positions, length):
+    config = {
+        "architectures": ["BartForConditionalGeneration"],
+        "max_position_embeddings": positions,
+    }
+    (tmp_path / "config.json").write_text(json.dumps(config))
+    (tmp_path / "tokenizer_config.json").write_text("{}")
+    assert f"max_new_tokens={length}," in card_code.choose_code(tmp_path)
+
+
 def test_no_text_of_a_config_becomes_code(tmp_path):
     stored = dict.fromkeys(WINDOWS, "INJECTED")
     config = {
