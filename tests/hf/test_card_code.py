@@ -115,6 +115,16 @@ def test_an_answer_fits_into_the_positions_of_the_decoder(tmp_path, positions, l
     assert f"max_new_tokens={length}," in card_code.choose_code(tmp_path)
 
 
+def test_an_answer_of_gpt2_ends_with_its_context(tmp_path, monkeypatch):
+    from transformers import GPT2Config, GPT2LMHeadModel
+
+    sizes = {"vocab_size": 11, "n_positions": 16, "n_embd": 8, "n_layer": 1, "n_head": 2}
+    endless = GPT2LMHeadModel(GPT2Config(**sizes, bos_token_id=None, eos_token_id=None))
+    monkeypatch.chdir(a_checkpoint(tmp_path, endless))
+    exec(card_code.choose_code(tmp_path), names := {})
+    assert names["inputs"]["input_ids"].shape[1] + len(names["output"]) == 16
+
+
 def test_no_text_of_a_config_becomes_code(tmp_path):
     stored = dict.fromkeys(WINDOWS, "INJECTED")
     config = {

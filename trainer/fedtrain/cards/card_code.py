@@ -72,6 +72,10 @@ inputs = tokenizer.apply_chat_template(
     messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
 )"""
 _PROMPT = 'inputs = tokenizer({text}, return_tensors="pt", return_token_type_ids=False)'
+_FIT_INTO_CONTEXT = """\
+# The prompt and the answer must fit into the model's context.
+room = {positions} - inputs["input_ids"].shape[1]
+{owner}.generation_config.max_new_tokens = min({length}, room)"""
 _CONTINUE = """\
 output = model.generate(**inputs)[0, inputs["input_ids"].shape[1] :]
 print(tokenizer.decode(output, skip_special_tokens=True))"""
@@ -110,8 +114,13 @@ def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
     writes_text = task == "CAUSAL_LM" or (is_multimodal and (export / RECIPE_FILE).exists())
     if writes_text or architecture.endswith(("ForCausalLM", "LMHeadModel")):
         auto = "AutoModelForImageTextToText" if is_multimodal else "AutoModelForCausalLM"
-        settings = _decode_greedily(export, _find_length(export), is_adapter=bool(adapter))
-        use = [settings, *_ask(export, system_prompt)]
+        length = _find_length(export)
+        use = [
+            _decode_greedily(export, length, is_adapter=bool(adapter)),
+            *_ask(export, system_prompt),
+            *_fit_into_context(length, config, is_adapter=bool(adapter)),
+            _CONTINUE,
+        ]
         config = {}  # A language model needs no other config than that of its base model.
     elif architecture.endswith(_TEXT_TO_TEXT):
         length = _fit_into_decoder(_find_length(export), config)
@@ -176,8 +185,22 @@ def _find_length(export: Path) -> int:
 
 def _fit_into_decoder(length: int, config: Mapping[str, Any]) -> int:
     """BART and Pegasus fail beyond their last position, and up to two tokens precede an answer."""
-    positions = config.get("max_position_embeddings")
-    return min(length, positions - 2) if type(positions) is int else length
+    positions = _find_positions(config)
+    return min(length, positions - 2) if positions else length
+
+
+def _fit_into_context(length: int, config: Mapping[str, Any], *, is_adapter: bool) -> list[str]:
+    """GPT-2 fails beyond its last position. Most cards leave ample room, and need no such lines."""
+    positions = _find_positions(config)
+    if not positions or length <= positions // 2:
+        return []
+    owner = "base" if is_adapter else "model"
+    return [_FIT_INTO_CONTEXT.format(positions=positions, owner=owner, length=length)]
+
+
+def _find_positions(config: Mapping[str, Any]) -> int | None:
+    positions = config.get("max_position_embeddings", config.get("n_positions"))
+    return positions if type(positions) is int else None
 
 
 def _list_arguments(export: Path) -> list[str]:
@@ -198,7 +221,7 @@ def _ask(export: Path, system_prompt: str | None) -> list[str]:
     else:  # Without a template, the recipe ends each message with a line break.
         text = r'"Your text\n"' if (export / RECIPE_FILE).exists() else '"Your text"'
         prompt = _PROMPT.format(text=r'system + "\nYour text\n"' if system_prompt else text)
-    return [*_define_system(system_prompt), prompt, _CONTINUE]
+    return [*_define_system(system_prompt), prompt]
 
 
 def _classify(config: Mapping[str, Any]) -> list[str]:
