@@ -124,4 +124,4 @@ def test_the_dashboard_has_an_answer_to_each_query(metrics):
     e2e.wait_until("the last scrape", lambda: metrics.over(alone, 10, 2), seconds=60)
     silent = {panel for panel, _ in list_silent("per-round") & list_silent("compared")}
     of_other_exporters = {"CPU", "Pod memory", "GPU utilization", "GPU memory in use"}
-    assert silent == {"Missing", "Epsilon", "Privacy budget", "GPU memory", *of_other_exporters}
+    assert silent == {"Epsilon", "Privacy budget", "GPU memory", *of_other_exporters}
