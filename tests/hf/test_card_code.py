@@ -115,13 +115,25 @@ def test_an_answer_fits_into_the_positions_of_the_decoder(tmp_path, positions, l
     assert f"max_new_tokens={length}," in card_code.choose_code(tmp_path)
 
 
-def test_an_answer_of_gpt2_ends_with_its_context(tmp_path, monkeypatch):
+def test_the_relative_positions_of_t5_do_not_limit_an_answer(tmp_path):
+    config = {"architectures": ["T5ForConditionalGeneration"], "n_positions": 64}
+    (tmp_path / "config.json").write_text(json.dumps(config))
+    (tmp_path / "tokenizer_config.json").write_text("{}")
+    assert "max_new_tokens=256," in card_code.choose_code(tmp_path)
+
+
+@pytest.mark.parametrize("lora", [False, True], ids=["all", "lora"])
+def test_an_answer_of_gpt2_ends_with_its_context(tmp_path, monkeypatch, lora):
     from transformers import GPT2Config, GPT2LMHeadModel
 
     sizes = {"vocab_size": 11, "n_positions": 16, "n_embd": 8, "n_layer": 1, "n_head": 2}
     endless = GPT2LMHeadModel(GPT2Config(**sizes, bos_token_id=None, eos_token_id=None))
-    monkeypatch.chdir(a_checkpoint(tmp_path, endless))
-    exec(card_code.choose_code(tmp_path), names := {})
+    folder = a_checkpoint(tmp_path / "base", endless)
+    if lora:
+        folder = a_checkpoint(tmp_path / "adapter", adapt(folder, target_modules=["c_attn"]))
+        endless.config.to_json_file(folder / "base_config.json")
+    monkeypatch.chdir(folder)
+    exec(card_code.choose_code(folder), names := {})
     assert names["inputs"]["input_ids"].shape[1] + len(names["output"]) == 16
 
 

@@ -72,12 +72,11 @@ inputs = tokenizer.apply_chat_template(
     messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
 )"""
 _PROMPT = 'inputs = tokenizer({text}, return_tensors="pt", return_token_type_ids=False)'
-_FIT_INTO_CONTEXT = """\
+_ROOM = """\
 # The prompt and the answer must fit into the model's context.
-room = {positions} - inputs["input_ids"].shape[1]
-{owner}.generation_config.max_new_tokens = min({length}, room)"""
+room = {positions} - inputs["input_ids"].shape[1]"""
 _CONTINUE = """\
-output = model.generate(**inputs)[0, inputs["input_ids"].shape[1] :]
+output = model.generate(**inputs{limit})[0, inputs["input_ids"].shape[1] :]
 print(tokenizer.decode(output, skip_special_tokens=True))"""
 _START = "\n    decoder_start_token_id=model.config.decoder_start_token_id,"
 _ANSWER = """\
@@ -117,9 +116,8 @@ def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
         length = _find_length(export)
         use = [
             _decode_greedily(export, length, is_adapter=bool(adapter)),
-            *_ask(export, system_prompt),
-            *_fit_into_context(length, config, is_adapter=bool(adapter)),
-            _CONTINUE,
+            *_build_prompt(export, system_prompt),
+            *_continue_prompt(length, config),
         ]
         config = {}  # A language model needs no other config than that of its base model.
     elif architecture.endswith(_TEXT_TO_TEXT):
@@ -185,22 +183,17 @@ def _find_length(export: Path) -> int:
 
 def _fit_into_decoder(length: int, config: Mapping[str, Any]) -> int:
     """BART and Pegasus fail beyond their last position, and up to two tokens precede an answer."""
-    positions = _find_positions(config)
-    return min(length, positions - 2) if positions else length
+    positions = config.get("max_position_embeddings")
+    return min(length, positions - 2) if type(positions) is int else length
 
 
-def _fit_into_context(length: int, config: Mapping[str, Any], *, is_adapter: bool) -> list[str]:
-    """GPT-2 fails beyond its last position. Most cards leave ample room, and need no such lines."""
-    positions = _find_positions(config)
-    if not positions or length <= positions // 2:
-        return []
-    owner = "base" if is_adapter else "model"
-    return [_FIT_INTO_CONTEXT.format(positions=positions, owner=owner, length=length)]
-
-
-def _find_positions(config: Mapping[str, Any]) -> int | None:
+def _continue_prompt(length: int, config: Mapping[str, Any]) -> list[str]:
+    """GPT-2 fails beyond its last position, so an answer that may fill the context gets a limit."""
     positions = config.get("max_position_embeddings", config.get("n_positions"))
-    return positions if type(positions) is int else None
+    if type(positions) is not int or length <= positions // 2:
+        return [_CONTINUE.format(limit="")]
+    limit = f", max_new_tokens=min({length}, room)"
+    return [_ROOM.format(positions=positions), _CONTINUE.format(limit=limit)]
 
 
 def _list_arguments(export: Path) -> list[str]:
@@ -213,7 +206,7 @@ def _define_system(prompt: str | None) -> list[str]:
     return ["system = " + repr(prompt).replace("`", r"\x60")] if prompt else []
 
 
-def _ask(export: Path, system_prompt: str | None) -> list[str]:
+def _build_prompt(export: Path, system_prompt: str | None) -> list[str]:
     tokenizer = _read(export / "tokenizer_config.json")
     if (export / "chat_template.jinja").exists() or tokenizer.get("chat_template"):
         system = '{"role": "system", "content": system}, ' if system_prompt else ""
