@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -4452,12 +4452,12 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 data:
-  controllerImage: "registry.example.com/fedtrain/controller:0.5.0"
-  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+  controllerImage: "registry.example.com/fedtrain/controller:0.6.0"
+  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.6.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -5377,18 +5377,21 @@ spec:
                       or device does not allow it, the log says so and the gradients stay exact.
                   gradientCheckpointing:
                     default: false
-                    description: Whether to save memory by computing activations twice on a CPU too.
-                      On a GPU, the recipe does that unless you set keepActivations.
+                    description: Whether to always save memory by computing activations twice. Otherwise
+                      a GPU does that only if they would not fit with a margin, or with privacy.budget,
+                      and a CPU never does.
                     type: boolean
                   keepActivations:
                     type: boolean
-                    description: Whether to switch gradient checkpointing off on a GPU, which makes
-                      a step faster but takes several times the memory.
+                    description: Whether to always keep activations on a GPU, even if that needs small
+                      micro-batches or leaves no margin. Otherwise the recipe decides by the free
+                      memory.
                   packing:
                     default: false
-                    description: Whether to join the records of a step instead of padding them, which
-                      is faster if their lengths differ widely. Records do not see each other, and
-                      batchSize still counts records.
+                    description: Whether to always join the records of a step instead of padding them.
+                      Otherwise only a GPU does that, if the model allows it and neither microBatchSize
+                      nor privacy.budget is set. Records do not see each other, and batchSize still
+                      counts records.
                     type: boolean
                   fsdp:
                     default: false
@@ -12534,8 +12537,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -12583,8 +12586,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -12600,8 +12603,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -12616,8 +12619,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -12638,8 +12641,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [""]
@@ -12657,8 +12660,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -12678,8 +12681,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -12697,8 +12700,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -12718,8 +12721,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -12744,8 +12747,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -12766,8 +12769,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -12799,14 +12802,14 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: "registry.example.com/fedtrain/controller:0.5.0"
+        image: "registry.example.com/fedtrain/controller:0.6.0"
         imagePullPolicy: IfNotPresent
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "registry.example.com/fedtrain/controller:0.5.0"
+          value: "registry.example.com/fedtrain/controller:0.6.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.5.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.6.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -12906,8 +12909,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -12947,8 +12950,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.5.0
-    app.kubernetes.io/version: "0.5.0"
+    helm.sh/chart: fedtrain-0.6.0
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

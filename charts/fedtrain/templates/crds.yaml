@@ -3524,18 +3524,21 @@ spec:
                       or device does not allow it, the log says so and the gradients stay exact.
                   gradientCheckpointing:
                     default: false
-                    description: Whether to save memory by computing activations twice on a CPU too.
-                      On a GPU, the recipe does that unless you set keepActivations.
+                    description: Whether to always save memory by computing activations twice. Otherwise
+                      a GPU does that only if they would not fit with a margin, or with privacy.budget,
+                      and a CPU never does.
                     type: boolean
                   keepActivations:
                     type: boolean
-                    description: Whether to switch gradient checkpointing off on a GPU, which makes
-                      a step faster but takes several times the memory.
+                    description: Whether to always keep activations on a GPU, even if that needs small
+                      micro-batches or leaves no margin. Otherwise the recipe decides by the free
+                      memory.
                   packing:
                     default: false
-                    description: Whether to join the records of a step instead of padding them, which
-                      is faster if their lengths differ widely. Records do not see each other, and
-                      batchSize still counts records.
+                    description: Whether to always join the records of a step instead of padding them.
+                      Otherwise only a GPU does that, if the model allows it and neither microBatchSize
+                      nor privacy.budget is set. Records do not see each other, and batchSize still
+                      counts records.
                     type: boolean
                   fsdp:
                     default: false

@@ -277,16 +277,17 @@ class Recipe(Model):
     stay exact."""
 
     gradient_checkpointing: bool = False
-    """Whether to save memory by computing activations twice on a CPU too. On a GPU, the recipe
-    does that unless you set keepActivations."""
+    """Whether to always save memory by computing activations twice. Otherwise a GPU does that only
+    if they would not fit with a margin, or with privacy.budget, and a CPU never does."""
 
     keep_activations: bool | None = None
-    """Whether to switch gradient checkpointing off on a GPU, which makes a step faster but takes
-    several times the memory."""
+    """Whether to always keep activations on a GPU, even if that needs small micro-batches or leaves
+    no margin. Otherwise the recipe decides by the free memory."""
 
     packing: bool = False
-    """Whether to join the records of a step instead of padding them, which is faster if their
-    lengths differ widely. Records do not see each other, and batchSize still counts records."""
+    """Whether to always join the records of a step instead of padding them. Otherwise only a GPU
+    does that, if the model allows it and neither microBatchSize nor privacy.budget is set. Records
+    do not see each other, and batchSize still counts records."""
 
     fsdp: bool = False
     """Whether a participant's processes shard the model, its gradients and the optimizer's state
