@@ -36,9 +36,9 @@ GUARANTEE_VERSION = "fedtrain 0.4.0 or later"
 WITHOUT_NOISE_KEY = "withoutNoise"
 """True in the result of a task that has copied a model which was once trained without noise."""
 
-READING = 3
-"""The version of the rules by which recipes read, order and answer records, which an initial model
-states. Version 0.4.0 wrote 2, and earlier versions wrote none, which counts as 1."""
+READING = 4
+"""The version of the rules by which recipes read, order, batch and answer records, which an initial
+model states. Version 0.5.0 wrote 3, 0.4.0 wrote 2, and earlier ones none, which counts as 1."""
 
 _SCHEMA_KEY = "history_v1"
 _BUDGET = re.compile(r"at most epsilon ([-+.e\d]+) for each person, with delta ([-+.e\d]+)")

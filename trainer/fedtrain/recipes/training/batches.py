@@ -35,7 +35,8 @@ class RoundBatches:
 
     The seed gives each epoch its order, and the round draws `count` records from these orders,
     after the first `start`. Nothing else decides which records make a step, so any number of ranks
-    takes the same steps. A resumed round leaves out the first `done` steps.
+    takes the same steps. A resumed round leaves out the first `done` steps. Unless `balances`
+    is set, the ranks take a step's records in turn, as they did before 0.6.0.
     """
 
     records: Records
@@ -46,6 +47,7 @@ class RoundBatches:
     rank: int = 0
     world: int = 1
     done: int = 0
+    balances: bool = True
 
     def __len__(self) -> int:
         return math.ceil(self.count / self.batch_size)
@@ -54,9 +56,11 @@ class RoundBatches:
         taken = min(self.count, self.done * self.batch_size)
         order = itertools.islice(self._shuffle(self.start + taken), self.count - taken)
         while step := list(itertools.islice(order, self.batch_size)):
-            # Dealing the records out by length gives the ranks about the same work.
             records = sorted((self.records[index] for index in step), key=count_tokens)
-            yield pad_records(records[self.rank :: self.world])
+            if self.balances:
+                yield pad_records(_balance_records(records, self.world)[self.rank])
+            else:
+                yield pad_records(records[self.rank :: self.world])
 
     def _shuffle(self, skipped: int) -> Iterator[int]:
         generator = torch.Generator().manual_seed(self.seed)
@@ -64,6 +68,17 @@ class RoundBatches:
             epoch = torch.randperm(len(self.records), generator=generator).numpy()
             yield from map(int, epoch[skipped:])
             skipped = max(0, skipped - len(epoch))
+
+
+def _balance_records(records: Sequence[Record], world: int) -> list[list[Record]]:
+    """Each rank's share of a step: the longest record that is left goes to the emptiest rank."""
+    shares: list[list[Record]] = [[] for _ in range(world)]
+    tokens = [0] * world
+    for record in sorted(records, key=count_tokens, reverse=True):
+        emptiest = tokens.index(min(tokens))
+        shares[emptiest].append(record)
+        tokens[emptiest] += count_tokens(record)
+    return shares
 
 
 def pad_records(records: Iterable[Record]) -> Batch:

@@ -65,6 +65,7 @@ class OrdinaryLoop:
             rank=runner.ranks.rank,
             world=runner.ranks.world,
             done=progress.steps,
+            balances=self._recipe.optimizes_steps,
         )
         recent: list[float] = []
         self._model.train()

@@ -16,7 +16,7 @@ from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.settings import Tuning
 from fedtrain.recipes.training.stored_model import read_reading
-from fedtrain.supervisor.task_reader import read_task
+from fedtrain.supervisor.task_reader import read_task, runs_local_only
 
 Sums = NDArray[np.float64]
 """Numbers that add up over records and ranks, from which the metrics follow."""
@@ -39,6 +39,9 @@ class Recipe(ABC):
     tokenizer: Any
     has_separate_answers = False
     """Whether a row's labels are a sequence of their own, which a decoder reads."""
+    optimizes_steps: bool
+    """Whether the recipe itself chooses how to compute a step fastest. That changes the rounding,
+    so a training that has a budget or began before 0.6.0 does not."""
     may_mix_rows = False
     """Whether `compute_losses` may let rows share work; only an ordinary step allows it."""
     cached_prefix: Sequence[int] = ()
@@ -54,7 +57,10 @@ class Recipe(ABC):
         bf16: bool,
     ) -> None:
         self.args, self.tuning = args, tuning
-        self.began_before_0_5 = read_reading() < 3
+        reading, task = read_reading(), read_task()
+        self.began_before_0_5 = reading < 3
+        has_budget = runs_local_only() or (task is not None and task.budget is not None)
+        self.optimizes_steps = reading >= 4 and not has_budget
         self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
         configure_checkpointing(
             self.model,
