@@ -3450,6 +3450,12 @@ spec:
                     type: string
                     description: 'Training time per round, so that a slow participant does not delay
                       the others. The step in progress is finished. Requires weight.by: Tokens.'
+                  headStart:
+                    type: boolean
+                    description: 'Whether a participant begins the next round while its update is
+                      being exchanged, for at most a third of `duration`, and adds that change to
+                      the next global model. It needs memory for one more copy of the trained weights,
+                      `pods: Resident`, and at a site `--resident`.'
                   batchSize:
                     default: 8
                     description: Records in one optimizer step, over all processes of a participant.

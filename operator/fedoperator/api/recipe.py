@@ -235,6 +235,11 @@ class Recipe(Model):
     """Training time per round, so that a slow participant does not delay the others. The step in
     progress is finished. Requires weight.by: Tokens."""
 
+    head_start: bool | None = None
+    """Whether a participant begins the next round while its update is being exchanged, for at most
+    a third of `duration`, and adds that change to the next global model. It needs memory for one
+    more copy of the trained weights, `pods: Resident`, and at a site `--resident`."""
+
     batch_size: Annotated[int, Field(ge=1, le=65536, title="number of records")] = 8
     """Records in one optimizer step, over all processes of a participant."""
 

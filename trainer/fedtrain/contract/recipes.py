@@ -178,6 +178,7 @@ RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
     "maxTestRecords": RecipeOption("--max-test-records", "count", offer_version=4),
     "cachePrefix": RecipeOption("--cache-prefix", "flag", offer_version=4),
     "encoding": RecipeOption("--encoding", "text", offer_version=4),
+    "headStart": RecipeOption("--head-start", "flag", offer_version=5),
 }
 """The settings that travel as arguments. All others are parameters."""
 
@@ -291,6 +292,7 @@ _SHARED_SETTINGS: Mapping[str, Any] = {
     "steps": None,
     "epochs": 1.0,
     "duration": None,
+    "headStart": False,
     "batchSize": 8,
     "microBatchSize": None,
     "learningRate": None,
