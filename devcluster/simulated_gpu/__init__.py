@@ -9,13 +9,16 @@ races between streams, a GPU's rounding, Triton kernels, NCCL, or processes that
 card's memory. It uses private names of torch, so it needs the version in constraints.txt.
 """
 
+import contextlib
 import hashlib
+import importlib
 import os
 import pathlib
 import shutil
 import subprocess
 import sysconfig
 import tempfile
+from collections.abc import Iterator
 
 from devcluster import report, settings
 
@@ -65,6 +68,18 @@ def build_environment(
 def is_active() -> bool:
     """Whether this process runs under the simulation."""
     return f"{PREFIX}COUNT" in os.environ
+
+
+@contextlib.contextmanager
+def compute_everything() -> Iterator[None]:
+    """Let a hollow simulation compute tensors of any size, in a block or a decorated function.
+
+    Use it around code that checks values. That code must make its own inputs, because the large
+    tensors from before hold arbitrary values.
+    """
+    importlib.import_module("torch")  # startup/sitecustomize.py loads the kernels with it
+    with importlib.import_module("_simulated_gpu.kernels").compute_everything():
+        yield
 
 
 def select_variables() -> dict[str, str]:

@@ -4,17 +4,19 @@ In a hollow simulation, operators on large tensors run on the meta device instea
 are allocated but never computed.
 """
 
+import contextlib
 import functools
 import os
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
 from torch.distributed import distributed_c10d
 from torch.utils._pytree import tree_leaves, tree_map
 
-HOLLOW = os.environ.get("SIMULATED_GPU_HOLLOW") == "1"
+from . import varlen  # sitecustomize.py loads this folder under another name
+
 LARGEST_COMPUTED = 4096
 """The most elements of a tensor of weights or activations that a hollow simulation computes."""
 
@@ -29,6 +31,51 @@ _libraries: list[torch.library.Library] = []
 """Keeps the replacements alive, because torch removes those of a collected library."""
 
 
+class _Mode:
+    """Whether the simulation is hollow at the moment, and which attention kernels follow from it.
+
+    The fused kernels of `scaled_dot_product_attention` can only be hollow, because just the plain
+    one has CPU kernels. Otherwise they are off in C++, where that function chooses. Python still
+    sees the switches as the program has set them, so `varlen_attn` finds FlashAttention enabled.
+    """
+
+    def __init__(self) -> None:
+        self.hollow = os.environ.get("SIMULATED_GPU_HOLLOW") == "1"
+        self._enabled = {"flash": True, "mem_efficient": True}
+        self._setters = {name: getattr(torch._C, f"_set_sdp_use_{name}") for name in self._enabled}
+
+    def install(self) -> None:
+        for name in self._enabled:
+            setattr(torch._C, f"_set_sdp_use_{name}", functools.partial(self._enable, name))
+            setattr(
+                torch._C, f"_get_{name}_sdp_enabled", functools.partial(self._enabled.get, name)
+            )
+        self.switch(hollow=self.hollow)
+
+    def switch(self, *, hollow: bool) -> None:
+        self.hollow = hollow
+        for name, enabled in self._enabled.items():
+            self._setters[name](enabled and hollow)
+
+    def _enable(self, name: str, enabled: bool) -> None:
+        self._enabled[name] = enabled
+        self.switch(hollow=self.hollow)
+
+
+_mode = _Mode()
+
+
+@contextlib.contextmanager
+def compute_everything() -> Iterator[None]:
+    """Suspend hollowness in all threads, because autograd has one of its own."""
+    before = _mode.hollow
+    _mode.switch(hollow=False)
+    try:
+        yield
+    finally:
+        _mode.switch(hollow=before)
+
+
 def install(package: str) -> None:
     """Replace the CUDA kernels of torch or bitsandbytes, which has just been imported."""
     with warnings.catch_warnings():
@@ -41,21 +88,32 @@ def install(package: str) -> None:
     torch.cuda._device_count_nvml = lambda: -1  # NVML would count the machine's real cards
     torch.backends.cudnn.enabled = False
     torch.backends.cuda.enable_cudnn_sdp(False)
-    if not HOLLOW:  # only the plain attention has CPU kernels under the same names
-        torch.backends.cuda.enable_flash_sdp(False)
-        torch.backends.cuda.enable_mem_efficient_sdp(False)
+    _mode.install()
 
 
 def _replace_kernels(namespace: str) -> None:
     library: Any = torch.library.Library(namespace, "IMPL")  # type: ignore[no-untyped-call]
     _libraries.append(library)
+    attention = varlen.Kernels(_alias, _is_hollow)
+    own: dict[str, Callable[..., Any]] = {
+        "aten::_flash_attention_forward": attention.forward,
+        "aten::_flash_attention_backward": attention.backward,
+    }
     registered = torch._C._dispatch_get_registrations_for_dispatch_key("CUDA")
     for full_name in {*registered, "aten::copy_"}:
         owner, _, overloaded = full_name.partition("::")
         name, _, overload = overloaded.partition(".")
         if owner == namespace and name not in _LAUNCH_NO_KERNEL:
             op = getattr(getattr(getattr(torch.ops, namespace), name), overload or "default")
-            library.impl(op, functools.partial(_run_on_host, op), "CUDA", allow_override=True)
+            kernel = functools.partial(_run_on_host, op)
+            if full_name in own:
+                kernel = functools.partial(_call_by_name, own[full_name], op)
+            library.impl(op, kernel, "CUDA", allow_override=True)
+
+
+def _call_by_name(kernel: Callable[..., Any], op: Any, /, *args: Any, **kwargs: Any) -> Any:
+    names = [argument.name for argument in op._schema.arguments]
+    return kernel(**dict(zip(names, args, strict=False)), **kwargs)
 
 
 def _replace_nccl(
@@ -73,7 +131,7 @@ def _replace_nccl(
 
 
 def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
-    """The CUDA kernel of every operator."""
+    """The CUDA kernel of every operator that has none of its own here."""
     name, schema = op._opname, op._schema
     tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, torch.Tensor)]
     devices = {tensor.device for tensor in tensors if tensor.is_cuda or tensor.ndim}
@@ -83,7 +141,8 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
     if name == "histc" and not args[0].is_floating_point():  # only CUDA counts integers
         return op(args[0].double(), *args[1:], **kwargs).to(args[0].dtype)
     # The fused attention of CUDA has no CPU kernel, however small its tensors are.
-    hollow = any(map(_is_hollow, tensors)) or (HOLLOW and name.startswith("_scaled_dot_product"))
+    is_fused = name.startswith("_scaled_dot_product")
+    hollow = any(map(_is_hollow, tensors)) or (_mode.hollow and is_fused)
     if hollow and name in _INDEXING:
         args = args[0], _resolve_masks(args[1]), *args[2:]
     elif hollow and name.endswith("_"):
@@ -137,7 +196,7 @@ class _Call:
 
 def _is_hollow(tensor: torch.Tensor) -> bool:
     """Token ids and masks are always computed, because shapes depend on them."""
-    if not HOLLOW or tensor.numel() <= LARGEST_COMPUTED:
+    if not _mode.hollow or tensor.numel() <= LARGEST_COMPUTED:
         return False
     return tensor.is_floating_point() or tensor.dtype == torch.uint8  # weights in 4 bits
 

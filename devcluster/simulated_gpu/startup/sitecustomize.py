@@ -25,8 +25,10 @@ def execute(spec: importlib.machinery.ModuleSpec | None) -> ModuleType:
 @functools.cache
 def load_kernels() -> ModuleType:
     """Load kernels.py by its path, because the process may not be able to import devcluster."""
-    path = os.path.join(os.path.dirname(HERE), "kernels.py")
-    return execute(importlib.util.spec_from_file_location("simulated_gpu_kernels", path))
+    package = ModuleType("_simulated_gpu")
+    package.__path__ = [os.path.dirname(HERE)]
+    sys.modules[package.__name__] = package
+    return importlib.import_module("_simulated_gpu.kernels")
 
 
 class KernelInstaller:
