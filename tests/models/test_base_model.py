@@ -2,10 +2,16 @@
 first participant.
 """
 
+import hashlib
+import subprocess
+import sys
+import threading
+
 import numpy as np
 import pytest
 
 from fedtrain import base_model
+from fedtrain.common import limits
 from fedtrain.contract import BASE_ENV, SCRATCH_ENV
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files import base_model as basemodel
@@ -35,6 +41,51 @@ def test_a_digest_is_that_of_names_and_contents(folder, tmp_path):
     for changed in ({"config.json": "{ }"}, {"README.md": ""}, {"tok/tokenizer.json": "[1]"}):
         other = a_folder(tmp_path / f"other-{len(list(tmp_path.iterdir()))}", **changed)
         assert basemodel.compute_digest(other) != digest, changed
+
+
+@pytest.mark.parametrize("cpus", [1, 2, 64])
+def test_the_digest_is_the_released_one_with_any_number_of_cpus(folder, monkeypatch, cpus):
+    monkeypatch.setattr(limits, "count_usable_cpus", lambda: cpus)
+    monkeypatch.setattr(basemodel, "_BLOCK", 100)
+    a_folder(folder, **{f"part-{n}.safetensors": str(n) * (n * 371 % 1000) for n in range(20)})
+    released = "sha256:44d5a4753f905386ddf24b383cc8a317fc7f939aa81e40eecf680a2ac0ab831c"
+    assert basemodel.compute_digest(folder) == released
+
+
+@pytest.mark.parametrize(("cpus", "threads"), [(1, 1), (3, 3), (64, 8)])
+def test_each_usable_cpu_hashes_a_file_at_the_same_time(tmp_path, monkeypatch, cpus, threads):
+    names = [f"part-{n}" for n in range(24)]
+    a_folder(tmp_path, **{name: name for name in names})
+    together, seen, of_file = threading.Barrier(threads, timeout=60), set(), basemodel._sha256
+
+    def hash_together(path):
+        seen.add(threading.current_thread())
+        together.wait()
+        return of_file(path)
+
+    monkeypatch.setattr(limits, "count_usable_cpus", lambda: cpus)
+    monkeypatch.setattr(basemodel, "_sha256", hash_together)
+    expected = [(name, hashlib.sha256(name.encode()).hexdigest()) for name in names]
+    assert list(basemodel.hash_files(tmp_path, names).items()) == expected
+    assert len(seen) == threads
+
+
+def test_an_error_in_a_thread_reaches_the_caller_and_nothing_is_cached(folder, tmp_path):
+    with pytest.raises(IsADirectoryError, match="tok"):
+        basemodel.hash_files(folder, ["config.json", "tok"], tmp_path / "scratch")
+    assert not (tmp_path / "scratch").exists()
+
+
+def test_a_process_can_exit_while_it_hashes(folder):
+    code = """
+import threading
+from fedtrain.files import base_model
+has_begun = threading.Event()
+base_model._sha256 = lambda path: (has_begun.set(), threading.Event().wait())
+base_model.start_hashing()
+assert has_begun.wait(60)
+"""
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 
 def test_hidden_files_do_not_count_and_links_to_files_do(folder, tmp_path):

@@ -10,11 +10,12 @@ import contextlib
 import hashlib
 import json
 import os
+import queue
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, limits
 from fedtrain.contract import BASE_ENV, SCRATCH_ENV, base_digest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files import git_lfs
@@ -26,6 +27,9 @@ CACHE_FILE = "base-model.json"
 
 _BLOCK = 4 * 2**20
 """Bytes to hash at once. After each block, a thread may have to wait 5 ms for the GIL."""
+
+_MOST_THREADS = 8
+"""Each hashes about 1 GB/s, so more would only wait for the disk, and hold blocks in memory."""
 
 _Hashes = dict[str, tuple[list[int], str]]
 """For each file's name: its size, time and inode, and its sha256."""
@@ -133,16 +137,52 @@ def _update_hashes(
     """Read only the files that neither `known` nor the cache has in their current state."""
     if scratch is not None:
         known = _read_cache(scratch) | known
-    hashes: _Hashes = {}
+    keys = {}
     for name in names:
-        path = folder / name
-        status = path.stat()
-        key = [status.st_size, status.st_mtime_ns, status.st_ino]
-        before = known.get(name)
-        sha256 = before[1] if before is not None and before[0] == key else _sha256(path)
-        hashes[name] = key, sha256
+        status = (folder / name).stat()
+        keys[name] = [status.st_size, status.st_mtime_ns, status.st_ino]
+    changed = [name for name, key in keys.items() if name not in known or known[name][0] != key]
+    changed.sort(key=lambda name: keys[name][0], reverse=True)  # so that the threads end together
+    fresh = _hash_in_parallel(folder, changed)
+    hashes = {name: (keys[name], fresh[name]) if name in fresh else known[name] for name in keys}
     if scratch is not None and not all(known.get(name) == hashes[name] for name in hashes):
         _write_cache(scratch, hashes)
+    return hashes
+
+
+def _hash_in_parallel(folder: Path, names: Sequence[str]) -> dict[str, str]:
+    """The sha256 of each file. Raises the first error at once, and then begins no further file.
+
+    The threads are daemons, because those of a ThreadPoolExecutor would keep a process that fails
+    or is stopped from exiting until they have read their files.
+    """
+    waiting, lock, has_ended = iter(names), threading.Lock(), threading.Event()
+    results = queue.SimpleQueue[tuple[str, str] | Exception]()
+
+    def hash_waiting() -> None:
+        while not has_ended.is_set():
+            with lock:
+                name = next(waiting, None)
+            if name is None:
+                return
+            try:
+                results.put((name, _sha256(folder / name)))
+            except Exception as error:
+                has_ended.set()
+                results.put(error)
+
+    hashes = {}
+    try:
+        for _ in range(min(len(names), limits.count_usable_cpus(), _MOST_THREADS)):
+            threading.Thread(target=hash_waiting, name="hash-file", daemon=True).start()
+        for _ in names:
+            result = results.get()
+            if isinstance(result, Exception):
+                raise result
+            name, sha256 = result
+            hashes[name] = sha256
+    finally:
+        has_ended.set()
     return hashes
 
 
