@@ -17,6 +17,10 @@ ARG BASE=python:3.11-slim-bookworm
 FROM ${BASE} AS common
 ENV PATH=/opt/fedtrain/bin:$PATH \
     PYTHONUNBUFFERED=1
+# The official Python images have no bytecode for the standard library, and a pod cannot write any,
+# so every process would compile it again. Python's own tests have files with invalid syntax.
+RUN python3 -m compileall -q -j 0 -x '/(tests?|site-packages)/' \
+    "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 WORKDIR /workspace
 
 

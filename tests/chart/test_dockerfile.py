@@ -2,8 +2,13 @@
 the tests use.
 """
 
+import os
 import re
+import subprocess
+import sys
+import sysconfig
 import tomllib
+from pathlib import Path
 
 import pytest
 
@@ -25,7 +30,7 @@ def named(requirements: list[str]) -> set[str]:
 
 def stage(target: str) -> str:
     """The lines of one build stage in the Dockerfile."""
-    (found,) = re.findall(rf"^FROM \w+ AS {target}\n(.*?)(?=^FROM |\Z)", DOCKERFILE, re.M | re.S)
+    (found,) = re.findall(rf"^FROM \S+ AS {target}\n(.*?)(?=^FROM |\Z)", DOCKERFILE, re.M | re.S)
     return found
 
 
@@ -121,3 +126,17 @@ def test_the_images_with_torch_have_a_compiler_and_find_a_mounted_driver():
     assert {"gcc", "libc6-dev", "libibverbs1", "ibverbs-providers"} <= set(lines.split())
     assert re.search(r"LD_LIBRARY_PATH=\S*/usr/local/nvidia/lib64", lines)
     assert "NVIDIA_VISIBLE_DEVICES" not in lines, "pods without GPUs would see all of the node's"
+
+
+@pytest.mark.thorough
+def test_all_images_have_the_bytecode_of_the_standard_library(tmp_path):
+    assert "\nFROM common AS packages\n" in DOCKERFILE
+    assert "\nFROM common AS torch\n" in DOCKERFILE
+    (command,) = re.findall(r"^RUN (.*)", stage("common").replace("\\\n", ""), re.M)
+    path = os.pathsep.join([str(Path(sys.prefix, "bin")), os.defpath])
+    # Only compileall writes bytecode now, and into a folder of this test.
+    variables = {"PYTHONDONTWRITEBYTECODE": "1", "PYTHONPYCACHEPREFIX": str(tmp_path)}
+    subprocess.run(["sh", "-c", command], env={"PATH": path, **variables}, check=True, timeout=600)
+    compiled = tmp_path / Path(sysconfig.get_path("stdlib")).relative_to("/")
+    for module in ("typing", "asyncio/tasks", "unittest/mock"):
+        assert (compiled / f"{module}.{sys.implementation.cache_tag}.pyc").exists()
