@@ -8,29 +8,37 @@ from fedtrain.errors import ContractError
 from fedtrain.log import log
 
 
-def configure_checkpointing(model: Any, *, required: bool, keep_activations: bool) -> None:
+def configure_checkpointing(model: Any, *, required: bool, keep_activations: bool) -> bool:
     """Switch checkpointing on if it is `required`, or on a GPU unless `keep_activations` is set.
 
+    Returns whether it is on only as a precaution, so that free memory may switch it off again.
     Raises ContractError (BadParameter) if both are set, or if it is required and not supported.
     """
     if required and keep_activations:
         message = "keepActivations: does not work with gradientCheckpointing; remove one of them"
         raise ContractError("BadParameter", message)
     if not required and (keep_activations or not torch.cuda.is_available()):
-        return
+        return False
     if not hasattr(model, "supports_gradient_checkpointing"):  # a head on stored features
-        return
+        return False
     try:
-        _enable_checkpointing(model)
+        enable_checkpointing(model)
     except ValueError as error:
         kind = model.config.model_type
         if required:
             message = f"gradientCheckpointing: a {kind} model does not support it; remove it"
             raise ContractError("BadParameter", message) from error
         log(f"a {kind} model does not support activation checkpointing, so it takes more memory")
+        return False
+    return not required
 
 
-def _enable_checkpointing(model: Any) -> None:
+def disable_checkpointing(model: Any) -> None:
+    disable = getattr(model, "activation_checkpointing_disable", None)
+    (disable or model.gradient_checkpointing_disable)()
+
+
+def enable_checkpointing(model: Any) -> None:
     # Older versions of Transformers have only the second name, which newer ones deprecate.
     enable = getattr(model, "activation_checkpointing_enable", None)
     (enable or model.gradient_checkpointing_enable)({"use_reentrant": False})

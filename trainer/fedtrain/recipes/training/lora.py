@@ -80,6 +80,16 @@ def add_lora(
     return adapted
 
 
+def skip_input_casts(model: nn.Module) -> None:
+    """Keep PEFT from casting each adapter's input to float32, which autocast would only undo.
+
+    The gradients stay the same, but from now on the model runs only under autocast.
+    """
+    for layer in model.modules():
+        if hasattr(layer, "lora_A"):
+            layer.cast_input_dtype_enabled = False  # type: ignore[assignment]
+
+
 @contextlib.contextmanager
 def _skip_bitsandbytes() -> Iterator[None]:
     """Keep PEFT from importing bitsandbytes, which takes seconds, only to look for its layers.

@@ -11,28 +11,11 @@ import torch
 from torch.distributed.tensor import DTensor
 
 from fedtrain.contract import RECIPES
+from fedtrain.contract.passes import FRAGMENTATION, Shape, is_ample
 from fedtrain.errors import ContractError
+from fedtrain.recipes.training.activations import disable_checkpointing, enable_checkpointing
 from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.supervisor.task_reader import read_task, runs_local_only
-
-Shape = tuple[int, int]
-"""The rows of a pass, and their width in tokens."""
-
-_FEWEST_TOKENS = 128
-_FRAGMENTATION = 1.25
-"""A pass is given this multiple of what it allocates, because real ones vary in shape."""
-
-
-def list_shapes(width: int, most_tokens: int) -> list[Shape]:
-    """The passes to try for rows of at most `width` tokens, each about twice the one before.
-
-    Each takes at least the memory of any pass that has no more tokens.
-    """
-    shapes, tokens = [], most_tokens
-    while tokens >= _FEWEST_TOKENS:
-        shapes.append((max(1, tokens // width), min(width, tokens)))
-        tokens //= 2
-    return sorted(set(shapes))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +62,20 @@ class MemoryProbe:
             found = shape
         return found
 
+    def try_keeping_activations(self, shape: Shape) -> bool:
+        """Switch checkpointing off if a pass, which fits with it, then fits with room to spare."""
+        # What a pass needs besides its activations is at most what it needs with checkpointing.
+        others = self._measure(shape)
+        room = count_free_bytes(self.device) - FRAGMENTATION * others
+        limit = _ActivationLimit(self.device, torch.cuda.memory_allocated(self.device) + room)
+        disable_checkpointing(self.recipe.model)
+        with torch.autograd.graph.saved_tensors_hooks(limit.save, limit.load):
+            need = self._measure(shape)
+        if self._is_ample(math.inf if limit.is_exceeded else need):
+            return True
+        enable_checkpointing(self.recipe.model)
+        return False
+
     def require(self, shape: Shape) -> None:
         """Raise ContractError (OutOfMemory) unless a pass fits, however narrowly."""
         if not self._agree(self._measure(shape) + self.reserved <= count_free_bytes(self.device)):
@@ -88,7 +85,7 @@ class MemoryProbe:
         # From its second pass on, a step holds the gradients from the start.
         gradients = count_trained_bytes(self.recipe.model) if self.training else 0
         return self._agree(
-            need * _FRAGMENTATION + gradients + self.reserved <= count_free_bytes(self.device)
+            is_ample(need, count_free_bytes(self.device) - gradients - self.reserved)
         )
 
     def _measure(self, shape: Shape) -> float:
@@ -96,7 +93,7 @@ class MemoryProbe:
         before = torch.cuda.memory_allocated(self.device)
         torch.cuda.reset_peak_memory_stats(self.device)
         try:
-            with _preserve_state(self.recipe.model, self.device, training=self.training):
+            with preserve_state(self.recipe.model, self.device, training=self.training):
                 self.run_pass(shape)
         except torch.OutOfMemoryError as error:
             if self.is_sharded:  # the other ranks are in a collective, and end with this one
@@ -115,6 +112,31 @@ class MemoryProbe:
         return bool(votes)
 
 
+class _ActivationLimit:
+    """Lets a trial pass run to its end, by forgetting the activations beyond `most` bytes.
+
+    Its gradients are then meaningless. But a sharded rank that ran out of memory would leave the
+    others waiting, and no smaller pass predicts what all layers keep, such as casts of weights.
+    """
+
+    def __init__(self, device: torch.device, most: float) -> None:
+        self._device, self._most = device, most
+        self.is_exceeded = False
+
+    def save(self, tensor: torch.Tensor) -> Any:
+        self.is_exceeded |= torch.cuda.memory_allocated(self._device) > self._most
+        # Kernels use integers as indices, so those must stay right.
+        if self.is_exceeded and tensor.is_cuda and tensor.is_floating_point():
+            return tensor.shape, tensor.stride(), tensor.dtype
+        return tensor.detach()
+
+    def load(self, saved: Any) -> torch.Tensor:
+        if isinstance(saved, torch.Tensor):
+            return saved
+        shape, strides, dtype = saved
+        return torch.empty_strided(shape, strides, dtype=dtype, device=self._device)
+
+
 def _extrapolate(needs: Sequence[float], factor: float) -> float:
     """A high estimate for a pass with `factor` times the tokens of the last one in `needs`.
 
@@ -125,7 +147,7 @@ def _extrapolate(needs: Sequence[float], factor: float) -> float:
 
 
 @contextlib.contextmanager
-def _preserve_state(model: Any, device: torch.device, *, training: bool) -> Iterator[None]:
+def preserve_state(model: Any, device: torch.device, *, training: bool) -> Iterator[None]:
     """Set the model's mode for a pass that leaves no trace in gradients, buffers or generators."""
     was_training = model.training
     gradients = [(weight, weight.grad) for weight in model.parameters()]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import torch
 from torch.nn import functional
 
+from fedtrain.contract.passes import GPU_TOKENS, Shape, list_keeping_shapes, list_shapes
 from fedtrain.recipes.data import IGNORED, TokenDataset
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.training.batches import (
@@ -15,17 +16,18 @@ from fedtrain.recipes.training.batches import (
     split_batch,
     widen_batch,
 )
-from fedtrain.recipes.training.memory import MemoryProbe, Shape, list_shapes
+from fedtrain.recipes.training.memory import MemoryProbe
 from fedtrain.recipes.training.packing import pack_batch
 from fedtrain.recipes.training.recipe import Recipe
 
-_TOKENS = {"cpu": 1024, "cuda": 4096}
+_TOKENS = {"cpu": 1024, "cuda": GPU_TOKENS}
 """Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
 _PADDING_PER_PASS = {"cpu": 128, "cuda": math.inf}
 """The tokens of padding that take as long as one more pass; on a GPU, this was not measured."""
 _SHORT_WIDTHS = (16, 32, 64)
 _WIDTH_MULTIPLE = 128
-"""cuDNN builds and keeps an attention graph for each shape, so a GPU gets only a few widths."""
+"""A GPU gets only a few widths, so that its allocator can reuse blocks. Where attention still uses
+cuDNN, that also builds and keeps a graph for each shape."""
 
 
 class MicroBatches:
@@ -99,11 +101,12 @@ class MicroBatches:
 
     def fit_tokens(self, probe: MemoryProbe, max_length: int, *, pack: bool = False) -> None:
         """Lower `tokens` to what fits the GPU; collective."""
-        most = _TOKENS[self._device.type]
-        width = self.round_width(self._recipe.limit_length(most if pack else max_length))
-        shapes = [one for one in list_shapes(width, most) if not pack or one[0] == 1]
-        self.tokens = math.prod(probe.find_largest(shapes or [(1, width)]) or (1, 1))
+        self.tokens = math.prod(probe.find_largest(self._list_shapes(max_length, pack)) or (1, 1))
         self.is_measured = True
+
+    def _list_shapes(self, max_length: int, pack: bool) -> list[Shape]:
+        width = self.round_width(self._recipe.limit_length(GPU_TOKENS if pack else max_length))
+        return list_shapes(width, packed=pack)
 
     def fit_training(
         self,
@@ -132,6 +135,21 @@ class MicroBatches:
             return
         if (width := self.round_width(find_longest())) > self.tokens:
             probe.require((1, width))
+
+    def try_keeping_activations(
+        self, probe: MemoryProbe, max_length: int, *, rows: int, pack: bool, longest: int
+    ) -> bool:
+        """After `fit_training`, stop recomputing if there is room, and lower `tokens` if that makes
+        the room; collective. `longest` is the length of the longest row."""
+        width = self.round_width(longest)
+        if self.size is not None and not pack:
+            return probe.try_keeping_activations((min(self.size, rows), width))
+        for shape in list_keeping_shapes(self._list_shapes(max_length, pack), width):
+            is_tried = math.prod(shape) <= max(self.tokens, width)  # with checkpointing
+            if is_tried and probe.try_keeping_activations(shape):
+                self.tokens = min(self.tokens, math.prod(shape))
+                return True
+        return False
 
     def describe(self, *, pack: bool = False) -> str:
         if self.size is not None and not pack:

@@ -4,14 +4,18 @@ The positions start at 0 in each record, which tells Transformers to keep attent
 packing changes how fast a step is, and not what it learns.
 """
 
-from collections.abc import Sequence
-from typing import Any
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
 import torch
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED
-from fedtrain.recipes.training.batches import Batch, Record, pad_records
+from fedtrain.recipes.training.batches import Batch, Record, pad_records, widen_batch
+from fedtrain.recipes.training.loading import get_compute_dtype
+
+_FIRST, _SECOND = [1, 2, 3, 4], [5, 3, 1]
 
 
 def pack_batch(batch: Batch, *, size: int | None, tokens: int) -> list[Batch]:
@@ -62,14 +66,65 @@ def overwrite_prefix(record: Record, prefix: Sequence[int]) -> Record:
     }
 
 
-def check_packing(model: Any) -> None:
-    """Raise ContractError (BadParameter) if a record can influence the next one in its row.
+def make_up_row() -> Batch:
+    """A packed row of two short records and some padding, for probing a model."""
+    records = [{"input_ids": ids, "labels": ids} for ids in (_FIRST, _SECOND)]
+    (row,) = pack_batch(pad_records(records), size=None, tokens=len(_FIRST + _SECOND))
+    return widen_batch(row, 8)
 
-    That happens in recurrent and convolutional layers, and in models that ignore the positions.
+
+def check_packing(model: Any) -> None:
+    """Raise ContractError (BadParameter) if a record can influence the next one in its row."""
+    if _probe_row(model).has_leak:
+        raise ContractError(
+            "BadParameter",
+            f"packing: in a model of type {model.config.model_type}, a record would see the "
+            "records before it; remove packing",
+        )
+
+
+def find_packing_obstacle(model: Any) -> str | None:
+    """Why a record would give another result in a packed row than alone, or None.
+
+    Collective if the model is sharded.
+    """
+    if model.config.is_encoder_decoder:
+        return "the model has an encoder"
+    row, obstacle = None, None
+    try:
+        row = _probe_row(model)
+    except torch.OutOfMemoryError:
+        raise
+    except (AttributeError, IndexError, RuntimeError, TypeError, ValueError) as error:
+        obstacle = f"a packed row raised {describe_error(error)}"
+    # This pass comes last, because FSDP needs a whole one to recover from one that failed.
+    with torch.no_grad(), _evaluating(model):
+        ids = torch.tensor([_SECOND], device=model.device)
+        alone = model(input_ids=ids, use_cache=False).logits[0].float()
+    if row is None:
+        return obstacle
+    if row.has_leak:
+        return "a record would see the records before it"
+    # Products of other shapes round differently, and the layers magnify that.
+    tolerance = max(1e-3, 16 * torch.finfo(get_compute_dtype(model)).eps)
+    if not row.logits.dist(alone) <= tolerance * alone.norm():
+        return "a record would give other logits than alone"
+    return None
+
+
+class _Probe(NamedTuple):
+    """The logits of a row's second record, and whether they depend on the first."""
+
+    logits: torch.Tensor
+    has_leak: bool
+
+
+def _probe_row(model: Any) -> _Probe:
+    """Recurrent and convolutional layers leak, and so do models that ignore the positions.
+
     Otherwise the gradient of a record's logits is exactly zero for the tokens before it.
     """
-    records = [{"input_ids": ids, "labels": ids} for ids in ([1, 2, 3, 4], [5, 3, 1])]
-    (row,) = pack_batch(pad_records(records), size=None, tokens=7)
+    row, start, end = make_up_row(), len(_FIRST), len(_FIRST + _SECOND)
     inputs = {name: row[name].to(model.device) for name in ("input_ids", "position_ids")}
     embedded: list[torch.Tensor] = []
 
@@ -77,15 +132,22 @@ def check_packing(model: Any) -> None:
         embedded.append(output.detach().requires_grad_())
         return embedded[-1].clone()  # some models scale it in place
 
+    with _evaluating(model), model.get_input_embeddings().register_forward_hook(keep_embeddings):
+        logits = model(**inputs, use_cache=False).logits[0, start:end].float()
+    (gradient,) = torch.autograd.grad(logits.square().sum(), embedded[0])
+    return _Probe(logits.detach(), bool(gradient[0, :start].any()))
+
+
+@contextlib.contextmanager
+def _evaluating(model: Any) -> Iterator[None]:
     was_training = model.training
     model.eval()
-    with model.get_input_embeddings().register_forward_hook(keep_embeddings):
-        logits = model(**inputs, use_cache=False).logits
-    model.train(was_training)
-    (gradient,) = torch.autograd.grad(logits[0, 4:].float().square().sum(), embedded[0])
-    if gradient[0, :4].any():
-        raise ContractError(
-            "BadParameter",
-            f"packing: in a model of type {model.config.model_type}, a record would see the "
-            "records before it; remove packing",
-        )
+    try:
+        yield
+    finally:
+        model.train(was_training)
+
+
+def describe_error(error: Exception) -> str:
+    """An error of a probe on made-up values, short enough for a line of the log."""
+    return f"{type(error).__name__} ({' '.join(str(error).split())[:200]})"

@@ -62,7 +62,7 @@ class Recipe(ABC):
         has_budget = runs_local_only() or (task is not None and task.budget is not None)
         self.optimizes_steps = reading >= 4 and not has_budget
         self.model, self.tokenizer = self.load_model(folder, tuning, rank=rank, bf16=bf16)
-        configure_checkpointing(
+        self.may_keep_activations = configure_checkpointing(
             self.model,
             required=tuning.gradient_checkpointing,
             keep_activations=args.keep_activations,

@@ -1,5 +1,6 @@
 """Runs a recipe's model on this rank's device, in micro-batches that fit there."""
 
+import contextlib
 import math
 import os
 from typing import Any
@@ -7,13 +8,23 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from fedtrain.contract import RECIPES
+from fedtrain.contract.passes import Shape
 from fedtrain.distributed import collective
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.training.attention import RecordAttention
+from fedtrain.recipes.training.attention_check import choose_attention
 from fedtrain.recipes.training.batches import Batch, Records, pad_records
-from fedtrain.recipes.training.memory import MemoryProbe, Shape, count_trained_bytes
+from fedtrain.recipes.training.lora import skip_input_casts
+from fedtrain.recipes.training.memory import (
+    MemoryProbe,
+    count_trained_bytes,
+    out_of_memory_error,
+    preserve_state,
+)
 from fedtrain.recipes.training.micro_batches import MicroBatches
-from fedtrain.recipes.training.packing import check_packing
+from fedtrain.recipes.training.packing import check_packing, find_packing_obstacle, make_up_row
 from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.recipes.training.settings import Tuning
 from fedtrain.recipes.training.sharding import place_model
@@ -27,7 +38,7 @@ class ModelRunner:
         bf16: Whether to compute with bfloat16 autocast.
         micro_batch_size: Records in one forward pass, or None to choose by their length, and on a
             GPU by its memory.
-        packing: Whether a step's records share rows, instead of being padded.
+        packing: Whether a step's records must share rows. Otherwise `fit_training` decides.
         fsdp: Whether several ranks shard the model, instead of each having a copy.
     """
 
@@ -42,6 +53,10 @@ class ModelRunner:
     ) -> None:
         self.recipe, self.packing, self._bf16 = recipe, packing, bf16
         self.device = _select_device()
+        self._attention: RecordAttention | None = None
+        if recipe.optimizes_steps:
+            # cuDNN builds a graph for each shape, and decoding has a new one for most tokens.
+            torch.backends.cuda.enable_cudnn_sdp(False)
         self.ranks = collective.join(torch_model=True)
         self.is_sharded = fsdp and self.ranks.world > 1
         self.is_replicated = not fsdp and self.ranks.world > 1
@@ -62,7 +77,10 @@ class ModelRunner:
 
     def sum_losses(self, model: Any, batch: Batch) -> Tensor:
         """The loss of all targets in `batch`. `model` is the recipe's, perhaps in DDP."""
-        with self.autocast():
+        masks: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        if self._attention is not None:
+            masks = self._attention.replace_masks()
+        with self.autocast(), masks:
             return self.recipe.compute_losses(model, self.move(batch)).sum()
 
     def sum_ranks(self, *values: Any) -> list[Any]:
@@ -92,27 +110,79 @@ class ModelRunner:
             batches.fit_tokens(self._create_probe(training=False), tuning.max_length)
             self.log(batches.describe())
 
-    def fit_training(self, records: Records, tuning: Tuning, *, has_moments: bool) -> int:
-        """The most tokens in a micro-batch; collective. Raises ContractError (OutOfMemory).
+    def fit_training(
+        self, records: Records, tuning: Tuning, *, has_moments: bool, spare_copies: int = 0
+    ) -> int:
+        """Choose how to compute a step, and return the most tokens in a micro-batch; collective.
 
-        has_moments: whether AdamW's state is in memory already.
+        Args:
+            has_moments: Whether AdamW's state is in memory already.
+            spare_copies: Further copies of the trained weights for which to leave room.
+
+        Raises:
+            ContractError: A pass that the records need does not fit (OutOfMemory).
         """
-        batches = self.micro_batches
-        if batches.needs_fitting:
-            limit = self.recipe.limit_length(tuning.max_length)
-            step = min(tuning.batch_size, tuning.count_most_records(len(records)))
-            # The two moments and DDP's buckets come later, and are each as large as the weights.
-            copies = (0 if has_moments else 2) + self.is_replicated
-            batches.fit_training(
-                self._create_probe(training=True, copies=copies),
-                limit,
-                rows=math.ceil(step / self.ranks.world),
-                pack=self.packing,
-                # With a budget, whether a task fails must not depend on a record.
-                find_longest=lambda: limit if runs_local_only() else batches.find_longest(records),
-            )
-            self.log(batches.describe(pack=self.packing))
+        recipe, batches = self.recipe, self.micro_batches
+        if recipe.optimizes_steps and self._bf16:
+            skip_input_casts(recipe.model)
+        if not batches.needs_fitting:
+            return batches.tokens
+        # The two moments and DDP's buckets come later, and are each as large as the weights.
+        copies = (0 if has_moments else 2) + self.is_replicated + spare_copies
+        probe = self._create_probe(training=True, copies=copies)
+        if recipe.optimizes_steps and "packing" in RECIPES[recipe.name].settings:
+            try:
+                self._choose_packing()
+            except torch.OutOfMemoryError as error:
+                shape = make_up_row()["input_ids"].shape
+                raise out_of_memory_error(recipe, (shape[0], shape[1]), self.device) from error
+        self._fit_memory(probe, records, tuning)
         return batches.tokens
+
+    def _choose_packing(self) -> None:
+        """Pack if the model allows it, and choose the attention for packed rows; collective."""
+        model = self.recipe.model
+        if not self.packing:
+            if self.micro_batches.size is not None:
+                return
+            with preserve_state(model, self.device, training=True), self.autocast():
+                obstacles = self.ranks.gather(find_packing_obstacle(model))
+            if obstacle := next(filter(None, obstacles), None):
+                self.log(f"records are padded instead of packed, because {obstacle}")
+                return
+            self.packing = True
+
+        def run_pass() -> None:
+            with preserve_state(model, self.device, training=True), torch.no_grad():
+                self.sum_losses(model, make_up_row())
+
+        self._attention, lines = choose_attention(run_pass, self.device, self.ranks)
+        for line in ("records are packed", *lines):
+            self.log(line)
+
+    def _fit_memory(self, probe: MemoryProbe, records: Records, tuning: Tuning) -> None:
+        """Size the micro-batches, and keep their activations if there is room; collective."""
+        recipe, batches = self.recipe, self.micro_batches
+        limit = recipe.limit_length(tuning.max_length)
+        step = min(tuning.batch_size, tuning.count_most_records(len(records)))
+        rows = math.ceil(step / self.ranks.world)
+        batches.fit_training(
+            probe,
+            limit,
+            rows=rows,
+            pack=self.packing,
+            # With a budget, whether a task fails must not depend on a record.
+            find_longest=lambda: limit if runs_local_only() else batches.find_longest(records),
+        )
+        if recipe.optimizes_steps and recipe.may_keep_activations:
+            longest = batches.find_longest(records)
+            if batches.try_keeping_activations(
+                probe, limit, rows=rows, pack=self.packing, longest=longest
+            ):
+                self.log("activations are kept, because they fit")
+            else:
+                self.log("activations are recomputed, because they would not fit with a margin")
+        self.log(batches.describe(pack=self.packing))
 
     def _create_probe(self, *, training: bool, copies: int = 0) -> MemoryProbe:
         recipe = self.recipe
