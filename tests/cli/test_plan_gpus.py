@@ -66,6 +66,36 @@ def test_a_close_fit_is_offered_if_any_other_needs_more_gpus(plan: Planner) -> N
     assert "close" not in str(plan.judge("12GB", recipe=short, **LORA)["remedies"])
 
 
+def test_activations_are_kept_on_the_cards_that_have_room_for_them(plan: Planner) -> None:
+    cards = plan.list_groups(**LORA)[0]["cards"]
+    assert [card["activations"] for card in cards] == ["recomputed", "kept", "kept", "kept"]
+    assert "activations are kept from 40 GB on" in plan.run(**LORA)[1]
+    assert plan.judge("12GB", **LORA)["activations"] is None
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({"recipe": {"gradientCheckpointing": False, "keepActivations": False}}, "kept"),
+        ({"recipe": {"gradientCheckpointing": True}}, "recomputed"),
+        ({"recipe": {"maxLength": 8192 * 2}}, "recomputed"),
+        ({"recipe": {"microBatchSize": 8}}, "recomputed"),
+        (BUDGET, "recomputed"),
+    ],
+)
+def test_what_keeps_a_large_card_from_keeping_activations(plan: Planner, given, expected) -> None:
+    assert plan.judge("80GB", **given, **LORA)["activations"] == expected
+
+
+def test_a_head_start_takes_another_copy_of_the_shard(plan: Planner) -> None:
+    given = {"trainer": with_gpus(8), "pods": "Resident", "weight": {"by": "Tokens"}}
+    recipe = {"fsdp": True, "duration": "20m"}
+    more = plan.count(recipe=recipe | {"headStart": True}, **given)
+    assert more - plan.count(recipe=recipe, **given) == pytest.approx(
+        4 * 8.03e9 / 8 / GIB, rel=0.01
+    )
+
+
 def test_the_layers_below_the_adapter_keep_no_activations(plan: Planner) -> None:
     kept = {"keepActivations": True}
     one, two, three = (plan.count(recipe=kept | {"loraLayers": n}, **LORA) for n in (4, 8, 12))

@@ -7,10 +7,11 @@ from typing import Any, Literal, NamedTuple
 
 from fedoperator.api.trainer import processes_per_node
 from fedoperator.api.training import Participant, TrainingSpec
-from fedoperator.forecast.gpu_memory import Setup, estimate_peak
+from fedoperator.forecast.gpu_memory import Setup, estimate_peak, plan_keeping
 from fedoperator.forecast.model_shape import ModelShape
 
 Verdict = Literal["fits", "close", "too large"]
+Activations = Literal["kept", "recomputed"]
 
 GIB = 2**30
 MARGIN = 0.15
@@ -32,6 +33,7 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
     assert recipe is not None
     micro_batch = (party.recipe and party.recipe.micro_batch_size) or recipe.micro_batch_size
     rank = (party.adapter_rank or spec.adapters.rank or _DEFAULT_RANK) if spec.adapters else None
+    strategy_copies = bool(strategy.to_task().get("mu")) + strategy.info.control_variates
     return Setup(
         has_head=recipe.name == "SFT",
         trains=not spec.only_evaluates and party.name in spec.by_name,
@@ -45,10 +47,11 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
         quantized=recipe.quantization is not None,
         packing=bool(recipe.packing),
         fsdp=recipe.fsdp,
+        recomputes=recipe.gradient_checkpointing,
         keeps_activations=bool(recipe.keep_activations),
         frozen=bool(recipe.freeze_base),
         private=spec.budget is not None,
-        copies=bool(strategy.to_task().get("mu")) + strategy.info.control_variates,
+        copies=strategy_copies + bool(recipe.head_start),
     )
 
 
@@ -63,6 +66,13 @@ def judge_fit(model: ModelShape, setup: Setup, card: int) -> Verdict:
     if tensors > room:
         return "too large"
     return "close" if tensors * (1 + MARGIN) > room else "fits"
+
+
+def judge_activations(model: ModelShape, setup: Setup, card: int) -> Activations | None:
+    """What the recipe does with its activations on such GPUs, or None if it has none to keep."""
+    if not setup.trains or setup.frozen:
+        return None
+    return "kept" if plan_keeping(model, setup, card - estimate_overhead(setup)) else "recomputed"
 
 
 def find_remedies(model: ModelShape, setup: Setup, card: int) -> list[tuple[str, ...]]:

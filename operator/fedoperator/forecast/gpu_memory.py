@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 
 from fedoperator.common.errors import UsageError
 from fedoperator.forecast.model_shape import Linear, ModelShape, UnknownModelError
+from fedtrain.contract import passes
 
 _NF4_BYTES = 1 / 2 + 1 / 64
 """Four bits for a weight, and a byte for the scale of 64 weights."""
@@ -30,7 +31,8 @@ class Setup:
         rank, targets: those of LoRA; a rank of None trains all weights.
         top_layers: how many blocks have an adapter, if not all.
         micro_batch: None if the recipe chooses it, which it can lower to one record.
-        copies: further copies of the trained weights that the strategy keeps.
+        packing, recomputes, keeps_activations: whether the manifest forces these.
+        copies: further copies of the trained weights, for the strategy or a head start.
     """
 
     has_head: bool
@@ -45,6 +47,7 @@ class Setup:
     quantized: bool
     packing: bool
     fsdp: bool
+    recomputes: bool
     keeps_activations: bool
     frozen: bool
     private: bool
@@ -68,7 +71,9 @@ class Setup:
 
 
 def estimate_peak(model: ModelShape, setup: Setup) -> int:
-    """Raises UnknownModelError if the recipe cannot train `model`, or LoRA has unusual targets,
+    """The least that the recipe needs; it takes more for speed if there is room.
+
+    Raises UnknownModelError if the recipe cannot train `model`, or LoRA has unusual targets,
     and UsageError if the model has too few layers."""
     if setup.has_head and model.family.is_encoder:
         raise UnknownModelError("SFT needs a causal language model, and this is an encoder")
@@ -84,6 +89,35 @@ def estimate_peak(model: ModelShape, setup: Setup) -> int:
         tokens = step.width if setup.private else max(step.width, _FEATURE_TOKENS)
         return round(4 * step.parameters + tokens * step.count_passing(4))
     return round(step.count_weights() + (step.train() if setup.trains else step.evaluate()))
+
+
+def plan_keeping(model: ModelShape, setup: Setup, room: int) -> Setup | None:
+    """The pass whose activations the recipe keeps if its tensors may take `room` bytes, or None if
+    it recomputes them. This is the recipe's own rule, for records of `max_length`."""
+    if setup.keeps_activations:
+        return setup
+    if setup.recomputes or setup.private:
+        return None
+    least = _Step(model, setup)
+    shapes = [(setup.rows, least.width)]
+    if setup.micro_batch is None:
+        widest = min(passes.GPU_TOKENS, model.context) if least.packs else least.width
+        tried = passes.list_shapes(widest, packed=least.packs)
+        shapes = passes.list_keeping_shapes(tried, least.width)
+    for rows, width in shapes:
+        kept = replace(
+            setup,
+            keeps_activations=True,
+            packing=least.packs,
+            micro_batch=rows,
+            batch=rows * setup.gpus,
+            max_length=width,
+        )
+        step = _Step(model, kept)
+        free = room - step.count_weights() - step.count_lasting() - step.gradients
+        if passes.is_ample(step.train() - step.count_lasting(), free):
+            return kept
+    return None
 
 
 def count_trained(model: ModelShape, setup: Setup) -> int:
@@ -118,9 +152,14 @@ class _Step:
         multiple = _WIDTH_MULTIPLE * math.ceil(setup.max_length / _WIDTH_MULTIPLE)
         self.width = min(multiple, model.context)
         self.tokens = setup.rows * self.width
-        # SFT leaves padding unmasked, because no token sees what follows it.
-        self.has_mask = not setup.has_head or setup.packing or 0 < model.window <= self.width
-        self.has_mask |= model.family.is_t5 or model.family.layout == "bart"
+        self.gradients = 4 * (self.trained - self.is_full * model.tower) / setup.shards
+        has_encoder = model.family.is_t5 or model.family.layout == "bart"
+        may_pack = setup.has_head and setup.trains and not setup.private and not has_encoder
+        self.packs = may_pack and (setup.packing or setup.micro_batch is None)
+        if self.packs:
+            self.has_mask = model.family.keeps_mask
+        else:  # SFT leaves padding unmasked, because no token sees what follows it.
+            self.has_mask = not setup.has_head or has_encoder or 0 < model.window <= self.width
         self.bias = model.family.is_t5 * model.heads * self.width  # values per token
 
     def _count_adapter(self) -> int:
@@ -143,14 +182,17 @@ class _Step:
         gathered = 2 * self.root + max(2 * self.root, 4 * self.block) if self.is_sharded else 0
         return gathered + self._count_casts() + max(passing, self._count_loss())
 
-    def train(self) -> float:
-        """The peak of a step, without the weights."""
-        model, setup = self.model, self.setup
-        gradients = 4 * (self.trained - self.is_full * model.tower) / setup.shards
+    def count_lasting(self) -> float:
+        """The bytes that stay from step to step, without the weights."""
+        setup = self.setup
         # AdamW has two moments. A private step adds the sum of the clipped gradients and a copy of
         # the weights, and DDP adds its buckets.
         extra = 2 if setup.private else int(setup.gpus > 1 and not self.is_sharded)
-        lasting = gradients * (2 + extra + setup.copies)
+        return self.gradients * (2 + extra + setup.copies)
+
+    def train(self) -> float:
+        """The peak of a step, without the weights."""
+        model, setup, gradients = self.model, self.setup, self.gradients
         earlier = gradients if setup.records > setup.rows and not setup.private else 0
 
         saved, casts = self._count_block_activations(), self._count_casts()
@@ -168,7 +210,7 @@ class _Step:
         # layer again if it is in float32. A piece's own gradient comes after its logits are freed.
         summed = 2 * self.head * (self.is_full + self.has_wide_weights)
         loss = summed + max(self._count_loss(), self.is_full * 2 * self.head)
-        return lasting + max(
+        return self.count_lasting() + max(
             earlier + root + activations + ends + casts + self._count_loss(),
             earlier + root + kept + ends + max(root, loss + self.is_sharded * 2 * self.block),
             earlier + root + kept + head_gradient + block,
@@ -215,9 +257,10 @@ class _Step:
 
     def _count_inputs(self) -> int:
         """The values per token that linear layers save for the gradients of their weights."""
-        if not self.is_full:  # PEFT casts each layer's input, so no two share it
+        if self.setup.private and not self.is_full:  # PEFT casts each input, so no two share it
             return sum(linear.inputs for linear in self.adapted)
-        linears = [linear for linear in self.model.linears if linear.source != "attention"]
+        trained = self.model.linears if self.is_full else self.adapted
+        linears = [linear for linear in trained if linear.source != "attention"]
         if self.state == 4:  # and so does autocast
             return sum(linear.inputs for linear in linears)
         return sum({linear.source: linear.inputs for linear in linears}.values())
@@ -226,8 +269,9 @@ class _Step:
         """The bytes per token of the gradients that exist at once in a block's widest part."""
         model, experts = self.model, self.model.experts
         # The gradient of the activation's result replaces it, and each of its inputs gets one.
-        # Before that, LoRA adds a gradient in bfloat16 and its cast to float32.
-        dense = (2 * (1 + model.family.is_gated) if self.is_full else 6) * model.inner
+        # Before that, LoRA adds a gradient in bfloat16, which a private step casts to float32.
+        adapted = 6 if self.setup.private else 4
+        dense = (2 * (1 + model.family.is_gated) if self.is_full else adapted) * model.inner
         routed = self.state * experts.active * 2 * max(experts.inner, model.hidden)
         # A trained bias has a gradient for each row, before and after the mask is applied.
         bias = self.is_full * 2 * self.state * self.bias

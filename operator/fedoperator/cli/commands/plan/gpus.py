@@ -11,7 +11,7 @@ from fedoperator.cli.commands.plan import base_config
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.forecast import gpu_fit
-from fedoperator.forecast.gpu_fit import GIB, Verdict
+from fedoperator.forecast.gpu_fit import GIB, Activations, Verdict
 from fedoperator.forecast.gpu_memory import Setup, estimate_peak
 from fedoperator.forecast.model_shape import ModelShape, UnknownModelError
 
@@ -26,6 +26,7 @@ class Card:
 
     memory: int
     verdict: Verdict
+    activations: Activations | None
     remedies: list[tuple[str, ...]]
 
 
@@ -90,7 +91,15 @@ def _plan_group(model: ModelShape, setup: Setup, given: int | None, names: list[
     for memory in (given,) if given else USUAL_CARDS:
         verdict = gpu_fit.judge_fit(model, setup, memory)
         remedies = [] if verdict == "fits" else gpu_fit.find_remedies(model, setup, memory)
-        cards.append(Card(memory=memory, verdict=verdict, remedies=remedies[:_MOST_REMEDIES]))
+        runs = verdict != "too large"
+        cards.append(
+            Card(
+                memory=memory,
+                verdict=verdict,
+                activations=gpu_fit.judge_activations(model, setup, memory) if runs else None,
+                remedies=remedies[:_MOST_REMEDIES],
+            )
+        )
     return GpuPlan(
         participants=names,
         gpus=setup.gpus,
@@ -124,12 +133,24 @@ def _format_group(plan: GpuPlan) -> Iterator[str]:
     need, overhead = (plan.tensors + plan.overhead) / GIB, plan.overhead / GIB
     yield f"{who}: about {need:.1f} GiB per GPU, including {overhead:g} GiB for CUDA"
     yield "  " + ", ".join(f"{_format_card(card)}: {card.verdict}" for card in plan.cards)
+    yield from _format_activations(plan.cards)
     if tight := [card for card in plan.cards if card.verdict != "fits"]:
         size, remedies = _format_card(tight[-1]), tight[-1].remedies
         if not remedies:
             yield f"  no setting makes it fit {size}; use a smaller model or larger GPUs"
         for number, changes in enumerate(remedies):
             yield f"  {'or' if number else f'to fit {size},'} {' and '.join(changes)}"
+
+
+def _format_activations(cards: Sequence[Card]) -> Iterator[str]:
+    kept = [card for card in cards if card.activations == "kept"]
+    recomputed = [card for card in cards if card.activations == "recomputed"]
+    if kept and recomputed:
+        yield f"  activations are kept from {_format_card(kept[0])} on, and recomputed below that"
+    elif kept:
+        yield "  activations are kept, which takes more memory and makes steps faster"
+    elif recomputed:
+        yield "  activations are recomputed, which saves memory and makes steps slower"
 
 
 def _format_card(card: Card) -> str:
