@@ -67,7 +67,7 @@ def attend_separately(
     # Without FlashAttention, grouped heads would make SDPA store all its scores.
     if (groups := query.shape[1] // key.shape[1]) > 1:
         key, value = (one.repeat_interleave(groups, dim=1) for one in (key, value))
-    split = (one.split(row.lengths, dim=2) for one in (query, key, value))
+    split = (torch.split(one, row.lengths, dim=2) for one in (query, key, value))
     attended = []
     for length, queries, keys, values in zip(row.lengths, *split, strict=True):
         mask = None
@@ -113,7 +113,7 @@ class RecordAttention:
         try:
             yield
         finally:
-            del ALL_MASK_ATTENTION_FUNCTIONS["sdpa"]
+            ALL_MASK_ATTENTION_FUNCTIONS.pop("sdpa")
 
     def _create_mask(self, **arguments: Any) -> "RecordMask | Tensor | None":
         if (row := _find_row(**arguments)) is None:

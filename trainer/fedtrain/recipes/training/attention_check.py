@@ -95,7 +95,7 @@ def _make_up_tensors(layer: Layer, device: torch.device) -> list[Tensor]:
     return [query.transpose(1, 2), key.transpose(1, 2), value.transpose(1, 2), upstream]
 
 
-@torch.enable_grad()  # type: ignore[no-untyped-call]
+@torch.enable_grad()
 def _differentiate(
     kernel: Kernel, inputs: list[Tensor], row: PackedRow, layer: Layer, upstream: Tensor
 ) -> dict[str, Tensor]:

@@ -1,0 +1,98 @@
+"""Which masks and layers attention within records accepts, and which keep the dense mask."""
+
+import random
+
+import pytest
+import torch
+from transformers import masking_utils
+
+from fedtrain.recipes.training import attention
+from fedtrain.recipes.training.batches import RoundBatches
+from fedtrain.recipes.training.packing import find_packing_obstacle
+from tests.support.recipes.sft import a_model
+
+LENGTHS = [6, 1, 3]
+POSITIONS = torch.cat([torch.arange(length) for length in LENGTHS])[None]
+
+
+def create_mask(create, records=None, **options):
+    config = a_model("mistral", sliding_window=4).config
+    config.attention_chunk_size = 4
+    with (records or attention.RecordAttention()).replace_masks():
+        states = torch.zeros(1, sum(LENGTHS), 1)
+        return create(config, states, None, None, position_ids=POSITIONS, **options)
+
+
+@pytest.mark.parametrize(
+    ("create", "lengths", "window"),
+    [
+        (masking_utils.create_causal_mask, LENGTHS, None),
+        (masking_utils.create_sliding_window_causal_mask, LENGTHS, 4),
+        (masking_utils.create_chunked_causal_mask, [4, 2, 1, 3], None),
+    ],
+)
+def test_the_records_and_the_window_are_read_from_the_mask(create, lengths, window):
+    row = create_mask(create).row
+    assert (row.lengths, row.window) == (lengths, window)
+    assert masking_utils.ALL_MASK_ATTENTION_FUNCTIONS["sdpa"] is masking_utils.sdpa_mask
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        {"block_sequence_ids": torch.tensor([[-1, 0, 0, 0, -1, -1, -1, -1, -1, -1]])},
+        {"and_mask_function": lambda _, __, query, key: (query - key) % 2 == 0},
+    ],
+)
+def test_any_other_pattern_stays_a_dense_mask(pattern):
+    assert isinstance(create_mask(masking_utils.create_causal_mask, **pattern), torch.Tensor)
+
+
+@pytest.mark.parametrize(
+    ("options", "uses_kernel"),
+    [
+        ({"dropout": 0.0, "softcap": None, "scaling": 0.5, "sliding_window": 4}, True),
+        ({"dropout": 0.1}, False),
+        ({"s_aux": torch.zeros(2)}, False),
+        ({"position_bias": torch.zeros(1, 2, 10, 10)}, False),
+        ({"not_invented_yet": 0}, False),
+    ],
+)
+def test_a_layer_with_an_argument_that_we_do_not_know_keeps_the_mask(options, uses_kernel):
+    records = attention.RecordAttention(attention.attend_separately)
+    mask = create_mask(masking_utils.create_sliding_window_causal_mask, records)
+    tensors = torch.randn(3, 1, 2, sum(LENGTHS), 8, generator=torch.Generator().manual_seed(0))
+    with torch.random.fork_rng():
+        found, _ = attention._attend(torch.nn.Module(), *tensors, mask, **options)
+    assert (bool(records.layers), "dense" in vars(mask)) == (uses_kernel, not uses_kernel)
+    expected, _ = attention._attend(torch.nn.Module(), *tensors, mask.dense, **options)
+    assert torch.allclose(found, expected, atol=1e-5)
+
+
+def test_a_model_whose_positions_do_not_begin_at_zero_is_not_packed():
+    assert find_packing_obstacle(a_model("gpt2")) is None
+    shifted = a_model("gpt2")
+
+    def start_at_two(_, given, named):  # as RoBERTa does, unless it gets positions
+        named.setdefault("position_ids", 2 + torch.arange(named["input_ids"].shape[1])[None])
+
+    shifted.register_forward_pre_hook(start_at_two, with_kwargs=True)
+    assert "other logits" in find_packing_obstacle(shifted)
+
+
+@pytest.mark.thorough
+def test_the_busiest_of_eight_ranks_has_hardly_more_tokens_than_the_mean():
+    draw = random.Random(0)
+    lengths = [min(2000, max(16, int(300 * draw.lognormvariate(0, 0.8)))) for _ in range(3200)]
+    records = [{"input_ids": [1] * length, "labels": []} for length in lengths]
+
+    def measure_imbalance(*, balances):
+        options = {"count": len(records), "batch_size": 32, "seed": 0, "balances": balances}
+        ranks = [RoundBatches(records=records, rank=at, world=8, **options) for at in range(8)]
+        tokens = torch.tensor([[one["attention_mask"].sum() for one in rank] for rank in ranks])
+        assert tokens.sum() == sum(lengths)
+        return float((tokens.amax(0) / tokens.float().mean(0)).mean())
+
+    now, before = measure_imbalance(balances=True), measure_imbalance(balances=False)
+    print(f"the busiest rank has {now:.3f} times the mean, and had {before:.3f}")
+    assert now <= 1.2 < before
