@@ -4241,6 +4241,36 @@ spec:
               message: does not work with spec.privacy.budget, which clips whole gradients; remove
                 it
               fieldPath: .recipe.fsdp
+            - rule: '!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart ||
+                (has(self.recipe.duration) || (has(self.privacy) && has(self.privacy.budget)))'
+              message: takes as many steps as fit into the exchange, so a round cannot have a fixed
+                number; set recipe.duration, or remove it
+              fieldPath: .recipe.headStart
+            - rule: '!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart ||
+                (self.pods == ''Resident'')'
+              message: needs pods that stay between rounds; set spec.pods to Resident, or remove it
+              fieldPath: .recipe.headStart
+            - rule: '!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart ||
+                (!(has(self.privacy) && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which needs a fixed number of steps;
+                remove it
+              fieldPath: .recipe.headStart
+            - rule: '!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart ||
+                (!has(self.privacy) || !has(self.privacy.roster))'
+              message: does not work with signed or sealed updates (spec.privacy.roster), because
+                its steps precede the task that a participant signs; remove it
+              fieldPath: .recipe.headStart
+            - rule: '!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart ||
+                (self.strategy.name != ''FedProx'' && self.strategy.name != ''SCAFFOLD'' && self.strategy.name
+                != ''FedNova'')'
+              messageExpression: '"does not work with %s, which ties each step to its round''s global
+                model; remove it, or use another strategy".format([self.strategy.name])'
+              fieldPath: .recipe.headStart
+            - rule: '!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart ||
+                (!has(self.adapters) || self.adapters.aggregation != ''Product'')'
+              message: does not work with the adapter aggregation Product, which gives each round
+                new factors; remove it, or use Factors or FrozenA
+              fieldPath: .recipe.headStart
             - rule: '!has(self.recipe) || (!has(self.privacy) || !has(self.privacy.budget) || (has(self.recipe.data.oneRecordPerPatient)
                 && self.recipe.data.oneRecordPerPatient) || (has(self.recipe.data.columns) && has(self.recipe.data.columns.patient))
                 || self.participants.all(p, has(p.recipe) && has(p.recipe.columns) && has(p.recipe.columns.patient)))'

@@ -8,9 +8,14 @@ from pydantic.alias_generators import to_snake
 from fedoperator.api.base import ConditionalRule, Rule, parse_duration
 from fedoperator.api.recipe import find_recipes_with
 from fedoperator.api.recipe_columns import list_column_rules
+from fedoperator.api.strategy import cel_lacks_trait
 from fedtrain.contract import RECIPES
 
 _with_recipe = ConditionalRule("!has(self.recipe) || ({})", lambda spec: spec.recipe is None)
+_with_head_start = ConditionalRule(
+    "!has(self.recipe) || !has(self.recipe.headStart) || !self.recipe.headStart || ({})",
+    lambda spec: spec.recipe is None or not spec.recipe.head_start,
+)
 
 
 _HAS_BUDGET = "(has(self.privacy) && has(self.privacy.budget))"
@@ -157,6 +162,47 @@ RULES = (
     _without_budget("duration", "has(self.recipe.duration)", "needs a fixed number of steps"),
     _without_budget("packing", "self.recipe.packing", "needs a pass for each person"),
     _without_budget("fsdp", "self.recipe.fsdp", "clips whole gradients"),
+    _with_head_start(
+        "recipe.headStart",
+        f"has(self.recipe.duration) || {_HAS_BUDGET}",
+        lambda spec: spec.recipe.duration is not None or spec.budget is not None,
+        "takes as many steps as fit into the exchange, so a round cannot have a fixed number; set "
+        "recipe.duration, or remove it",
+    ),
+    _with_head_start(
+        "recipe.headStart",
+        "self.pods == 'Resident'",
+        lambda spec: spec.pods == "Resident",
+        "needs pods that stay between rounds; set spec.pods to Resident, or remove it",
+    ),
+    _with_head_start(
+        "recipe.headStart",
+        f"!{_HAS_BUDGET}",
+        lambda spec: spec.budget is None,
+        "does not work with spec.privacy.budget, which needs a fixed number of steps; remove it",
+    ),
+    _with_head_start(
+        "recipe.headStart",
+        "!has(self.privacy) || !has(self.privacy.roster)",
+        lambda spec: spec.roster is None,
+        "does not work with signed or sealed updates (spec.privacy.roster), because its steps "
+        "precede the task that a participant signs; remove it",
+    ),
+    _with_head_start(
+        "recipe.headStart",
+        cel_lacks_trait("changes_steps"),
+        lambda spec: not spec.strategy.info.changes_steps,
+        "does not work with {0}, which ties each step to its round's global model; remove it, or "
+        "use another strategy",
+        "self.strategy.name",
+    ),
+    _with_head_start(
+        "recipe.headStart",
+        "!has(self.adapters) || self.adapters.aggregation != 'Product'",
+        lambda spec: spec.adapters is None or spec.adapters.aggregation != "Product",
+        "does not work with the adapter aggregation Product, which gives each round new factors; "
+        "remove it, or use Factors or FrozenA",
+    ),
     _with_recipe(
         "recipe.data",
         "!has(self.privacy) || !has(self.privacy.budget) || "

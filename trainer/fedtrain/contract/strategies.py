@@ -65,6 +65,11 @@ class StrategyInfo:
         return self.normalizes or self.control_variates
 
     @property
+    def changes_steps(self) -> bool:
+        """Whether a participant's steps depend on the round's global model, or are counted."""
+        return "mu" in self.defaults or self.counts_steps
+
+    @property
     def needs_only_mean(self) -> bool:
         """Whether the mean of the updates is enough, so that secure aggregation is possible."""
         return not (self.coordinatewise or self.pairwise or self.counts_steps)

@@ -4,6 +4,7 @@ from typing import Any
 
 from fedtrain.contract import RECIPES
 from tests.support.api.mistakes.base import Mistake, participants
+from tests.support.api.mistakes.sealing import ROSTER
 
 ONE_SHAPE = (
     "name only one of messages, prompt and completion, or text; context goes with prompt or text"
@@ -39,6 +40,11 @@ def with_recipe(**fields: Any) -> dict[str, Any]:
 
 def with_classifier(**fields: Any) -> dict[str, Any]:
     return with_recipe(**{"name": "TextClassification", "labels": ["yes", "no"], **fields})
+
+
+def with_head_start(**fields: Any) -> dict[str, Any]:
+    """The fields of a valid training with a head start, and then the given fields."""
+    return with_recipe(duration="10m", headStart=True) | BY_TOKENS | {"pods": "Resident"} | fields
 
 
 def south_with(**recipe: Any) -> dict[str, Any]:
@@ -114,6 +120,61 @@ OF_RECIPES = (
         (
             "spec.recipe.duration: would make every participant late; make it shorter than "
             "spec.quorum.deadline",
+        ),
+    ),
+    Mistake(
+        "a head start without a duration",
+        with_recipe(headStart=True) | {"pods": "Resident"},
+        (
+            "spec.recipe.headStart: takes as many steps as fit into the exchange, so a round "
+            "cannot have a fixed number; set recipe.duration, or remove it",
+        ),
+    ),
+    Mistake(
+        "a head start with new pods in each round",
+        with_head_start(pods="PerRound"),
+        (
+            "spec.recipe.headStart: needs pods that stay between rounds; set spec.pods to "
+            "Resident, or remove it",
+        ),
+    ),
+    Mistake(
+        "a head start with a privacy budget",
+        with_recipe(data=BY_PATIENT, headStart=True) | BUDGET | {"pods": "Resident"},
+        (
+            "spec.recipe.headStart: does not work with spec.privacy.budget, which needs a fixed "
+            "number of steps; remove it",
+        ),
+    ),
+    Mistake(
+        "a head start with signed updates",
+        with_head_start(
+            privacy={"roster": ROSTER},
+            **participants(*(DATA | {"identity": {"secretName": name}} for name in "ns")),
+        ),
+        (
+            "spec.recipe.headStart: does not work with signed or sealed updates "
+            "(spec.privacy.roster), because its steps precede the task that a participant signs; "
+            "remove it",
+        ),
+    ),
+    *(
+        Mistake(
+            f"a head start with {name}",
+            with_head_start(strategy={"name": name}, participants=BUDGET["participants"]),
+            (
+                f"spec.recipe.headStart: does not work with {name}, which ties each step to its "
+                "round's global model; remove it, or use another strategy",
+            ),
+        )
+        for name in ("FedProx", "FedNova", "SCAFFOLD")
+    ),
+    Mistake(
+        "a head start with the mean of products",
+        with_head_start(adapters={"aggregation": "Product"}),
+        (
+            "spec.recipe.headStart: does not work with the adapter aggregation Product, which "
+            "gives each round new factors; remove it, or use Factors or FrozenA",
         ),
     ),
     Mistake(
