@@ -23,8 +23,10 @@ from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, TryAgain
 from fedtrain.models.factory import create_weights
 from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.session import Session
+from fedtrain.participant.task_source import TaskSource
 
 pytestmark = pytest.mark.processes
 
@@ -53,13 +55,15 @@ class Site:
             return
         weights = create_weights(self.model)
         store = Store(root=self.federation.exchange.root, task=task)
+        ranks = SyncedRanks(SingleRank())
         session = Session(
             store=store,
-            ranks=SyncedRanks(SingleRank()),
+            ranks=ranks,
             layers=LocalLayers(all_weights=weights),
             report_done=lambda task, receipt: None,
             model=self.model,
             optimizer_state=self.kept,
+            head_start=HeadStart(self.optimizer, TaskSource(store.root, task, ranks), ranks),
         )
         store.load(weights)
         yield from session.train()

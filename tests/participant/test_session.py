@@ -34,9 +34,11 @@ from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
 from fedtrain.models.factory import create_weights
 from fedtrain.participant import exchange_store
 from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.session import Session
 from fedtrain.participant.submit_checks import check_submissions, clean_metrics
+from fedtrain.participant.task_source import TaskSource
 from tests.support.digests import digest_file
 from tests.support.participant.thread_ranks import Threads
 
@@ -463,6 +465,7 @@ def test_all_ranks_end_with_the_same_error_and_none_waits_for_ever(
             report_done=lambda task, receipt: None,
             model=model,
             optimizer_state=OptimizerState(model, None, own),
+            head_start=HeadStart(None, TaskSource(exchange.root, task, own), own),
         )
         try:
             for rnd in session.train():

@@ -65,14 +65,23 @@ class OptimizerState:
 
             optimizer_tensors.set_hyperparameters(self._optimizer, self._groups)
 
-    def restore(self, task: ParticipantTask, accepted: tuple[int, int] | None) -> None:
+    def restore(
+        self,
+        task: ParticipantTask,
+        accepted: tuple[int, int] | None,
+        *,
+        ahead: dict[Any, Any] | None = None,
+    ) -> None:
         """Set the optimizer's state for the start of a round; collective.
 
-        accepted: (round, attempt) of the last accepted update, the same on all ranks. Raises
-        ContractError (NoOptimizer), and TryAgain (StateUnreadable) if the saved state is damaged.
+        accepted: (round, attempt) of the last accepted update, the same on all ranks. ahead: the
+        state after a head start into this round, which replaces any other. Raises ContractError
+        (NoOptimizer), and TryAgain (StateUnreadable) if the saved state is damaged.
         """
         self.reset()
         kept = self._take_kept()
+        if ahead is not None:
+            self._optimizer.state.update(ahead)
         if task.optimizer_state != KEEP:
             return
         if self._optimizer is None:
@@ -84,7 +93,7 @@ class OptimizerState:
         contents = self._contents()
         if self._ranks.rank == 0:  # before the round's checkpoints need the space
             _prune(task, accepted)
-        if accepted is None:
+        if accepted is None or ahead is not None:
             return
         folder = _folder(task, accepted)
         if not self._ranks.broadcast((folder / INDEX_FILE).exists()):

@@ -59,6 +59,12 @@ class ResidentClient(HubClient):
             self.close()  # the hub has no more tasks for this pod
         return task
 
+    def has_news(self) -> bool:
+        """Whether `next_task` would return at once, or a site's agent is out of reach, so that
+        nobody would notice if the owner withdrew the consent."""
+        is_unwatched = bool(self._last_error and os.environ.get(SITE_HUB_ENV))
+        return is_unwatched or not self._tasks.empty()
+
     def _report(
         self, task: ParticipantTask, report: Mapping[str, Any], timeout: float = 0.0
     ) -> None:

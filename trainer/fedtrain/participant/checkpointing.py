@@ -149,6 +149,12 @@ class Checkpointer:
         elif self._is_save_step():
             self._save()
 
+    def skip_to(self, steps: int) -> None:
+        """Continue to count after `steps`. Call it after `resume`, on all ranks."""
+        self._steps = steps
+        if self._folder is not None:
+            self._sync_steps.begin(steps)
+
     def alive(self) -> None:
         """See `Round.alive`."""
         self._beat()

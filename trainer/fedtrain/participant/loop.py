@@ -23,6 +23,7 @@ from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.fine_tuning import FineTuneSession
+from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
@@ -91,9 +92,11 @@ def rounds(
         return
     source = TaskSource(Path(os.environ.get(ROOT_ENV, MOUNT)), first, ranks)
     optimizer_state = OptimizerState(model, optimizer, ranks)
+    head_start = HeadStart(optimizer, source, ranks)
     layers: LocalLayers | None = None
     for store in _pending_tasks(source, ranks):
         tracker.begin(store.task, ranks.rank)
+        head_start.begin_task(store.task)
         if is_private := store.task.budget is not None:
             outcome.mark_budget()
         is_alone = store.task.role is Role.ALONE
@@ -110,6 +113,7 @@ def rounds(
             model=model,
             optimizer=optimizer,
             optimizer_state=optimizer_state,
+            head_start=head_start,
             initial_state=initial,
             frozen=frozen,
             files=files,

@@ -18,6 +18,7 @@ from fedtrain.participant import seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.submit_checks import clean_metrics, parse_samples
 from fedtrain.supervisor.progress import tracker
 
@@ -64,6 +65,7 @@ class Round:
     _submit: Submit = field(repr=False)
     _correction: Correction = field(repr=False, default_factory=Correction)
     _private: "PrivateRound | None" = field(repr=False, default=None)
+    _head_start: HeadStart | None = field(repr=False, default=None)
     _secret: str = field(repr=False, default="")
     _started: float = field(repr=False, default_factory=time.monotonic)
 
@@ -92,6 +94,8 @@ class Round:
         """
         self._checkpointer.pause_hang_detection()
         seconds, private = time.monotonic() - self._started, self._private is not None
+        if self._head_start is not None:  # `samples` includes its steps
+            seconds += self._head_start.seconds
         try:
             count = parse_samples(samples, private=private)
             reported = Steps(steps=operator.index(steps), learning_rate=learning_rate)
@@ -387,6 +391,22 @@ def derive_seed(rnd: Round, number: int) -> int:
     if task is None:
         return rnd.seed
     return seeds.derive(task.seed, number, task.participant, secret=rnd._secret)
+
+
+def get_head_start(rnd: Round) -> HeadStart | None:
+    """The steps between this process's rounds, for a recipe, or None outside a federation."""
+    return rnd._head_start
+
+
+def end_checkpoints(rnd: Round) -> None:
+    """For a recipe that works on after `submit`: from now on, a SIGTERM ends the process at once,
+    as does one that came during `submit`."""
+    rnd._checkpointer.close(submitted=True)
+
+
+def count_earlier_steps(rnd: Round, steps: int) -> None:
+    """For a recipe whose round continues after `steps` that no checkpoint has counted."""
+    rnd._checkpointer.skip_to(steps)
 
 
 def trust_frozen_base(rnd: Round) -> None:

@@ -20,6 +20,7 @@ from fedtrain.optim.proximal import TERM_UNUSED, Proximal
 from fedtrain.participant import label_check, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.local_layers import LocalLayers
 from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.sample_answers import SampleAnswers
@@ -61,6 +62,7 @@ class Session:
     layers: LocalLayers
     model: Any
     optimizer_state: OptimizerState
+    head_start: HeadStart
     initial_state: "InitialState | None" = None
     """The model's state at the start of `rounds`, or None if the model is a mapping of arrays."""
     frozen: "FrozenBase | None" = None
@@ -178,7 +180,9 @@ class Session:
         # Rank 0 reads the saved state for all ranks, because other nodes may have other volumes.
         self.state = self.ranks.on_rank_zero(lambda: self.store.round_state().load_state())
         self.accepted = self.ranks.on_rank_zero(lambda: self.store.round_state().accepted)
-        self.optimizer_state.restore(task, self.accepted)
+        self.optimizer_state.restore(
+            task, self.accepted, ahead=self.head_start.take_moments(self.accepted)
+        )
         if task.budget is not None:
             from fedtrain.privacy.local_noise import LocalRound
 
@@ -212,6 +216,7 @@ class Session:
             _submit=submit,
             _correction=correction,
             _private=self.private,
+            _head_start=self.head_start,
             _secret=self.secret,
         )
 
@@ -281,6 +286,7 @@ class Session:
 
     def _restart_round(self) -> None:
         """Return to the start of the round, after a checkpoint turned out to be unusable."""
+        self.head_start.drop()  # its moments may be overwritten
         self._load()
         self.optimizer_state.restore(self.store.task, self.accepted)
         if self.local is not None:

@@ -30,6 +30,10 @@ class TaskSource:
         """Whether the hub may send more tasks after the first task."""
         return self._hub is not None
 
+    def has_news(self) -> bool:
+        """Whether this rank must stop any work between tasks; it does not wait."""
+        return self._hub is not None and self._hub.has_news()
+
     def tasks(self) -> Iterator[ParticipantTask]:
         task: ParticipantTask | None = self._first
         while task is not None:

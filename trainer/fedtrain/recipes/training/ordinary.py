@@ -8,7 +8,14 @@ from typing import Any
 import torch
 from torch.nn.parallel import DistributedDataParallel
 
-from fedtrain.participant.round import Round, derive_seed
+from fedtrain.participant.head_start import HeadStart
+from fedtrain.participant.round import (
+    Round,
+    count_earlier_steps,
+    derive_seed,
+    end_checkpoints,
+    get_head_start,
+)
 from fedtrain.recipes.training import order
 from fedtrain.recipes.training.batches import Batch, Records, RoundBatches
 from fedtrain.recipes.training.optimizer import create_optimizer, set_learning_rate
@@ -21,6 +28,8 @@ MAX_GRADIENT_NORM = 1.0
 """A step's gradient is clipped to this L2 norm, before a strategy such as FedProx adds its term."""
 LOGGED_STEPS = 10
 """The number of steps that a line of the log covers."""
+HEAD_START_SHARE = 1 / 3
+"""The most of a round's `duration` that is trained before its global model arrives."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -42,31 +51,27 @@ class _Progress:
 
 
 class OrdinaryLoop:
-    """Minimizes the mean loss of all targets of a step, over all ranks and micro-batches."""
+    """Minimizes the mean loss of all targets of a step, over all ranks and micro-batches.
 
-    def __init__(self, runner: ModelRunner) -> None:
+    Args:
+        head_start: Whether to begin each next round before its task arrives, where that is
+            possible; see `fedtrain.participant.head_start`.
+    """
+
+    def __init__(self, runner: ModelRunner, *, head_start: bool = False) -> None:
         self._runner, self._recipe = runner, runner.recipe
         self._recipe.may_mix_rows = True
+        self._wants_head_start = head_start
         self._fitted_tokens: int | None = None
         self.optimizer = create_optimizer(self._recipe.model)
 
     def train_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
         """Train and submit a round, or the rest of an interrupted one; collective."""
         runner = self._runner
-        progress, clock = self._resume(rnd, records, tuning)
-        reshuffles = self._recipe.began_before_0_5
-        own = order.choose_slice(rnd, tuning, len(records), runner.ranks, reshuffles=reshuffles)
-        batches = RoundBatches(
-            records=records,
-            count=own.count,
-            batch_size=tuning.batch_size,
-            seed=derive_seed(rnd, own.first),
-            start=own.start,
-            rank=runner.ranks.rank,
-            world=runner.ranks.world,
-            done=progress.steps,
-            balances=self._recipe.optimizes_steps,
-        )
+        ahead = get_head_start(rnd) if self._wants_head_start else None
+        goes_ahead = ahead is not None and tuning.seconds is not None and ahead.may_follow()
+        progress, clock = self._resume(rnd, records, tuning, ahead)
+        own, batches = self._draw_batches(rnd, records, tuning, done=progress.steps)
         recent: list[float] = []
         self._model.train()
         clock.start()
@@ -74,12 +79,7 @@ class OrdinaryLoop:
             if clock.is_over:
                 break
             scale = _scale_rate(rnd, tuning, progress.steps, len(batches), clock.seconds)
-            set_learning_rate(self.optimizer, tuning.learning_rate * scale)
-            loss, tokens = self._take_step(batch)
-            clock.update()
-            progress.steps += 1
-            progress.tokens += tokens
-            progress.losses += loss
+            loss, tokens = self._advance(batch, tuning.learning_rate * scale, progress, clock)
             left = None if clock.limit is None else max(0.0, clock.limit - clock.seconds)
             total = len(batches) if left is None else None
             tracker.report(progress.steps, total, loss=loss, tokens=tokens, seconds_left=left)
@@ -97,20 +97,86 @@ class OrdinaryLoop:
         samples = progress.tokens if rnd.unit == "Tokens" else len(records)
         metrics = {"loss": progress.losses / progress.steps}
         rnd.submit(samples=samples, steps=progress.steps, metrics=metrics)
+        if ahead is not None and goes_ahead and rnd.number < tuning.rounds:
+            self._take_head_start(rnd, records, tuning, ahead)
 
-    def _resume(self, rnd: Round, records: Records, tuning: Tuning) -> tuple[_Progress, TimeLimit]:
-        """Size the micro-batches, and load the checkpoint of an earlier attempt if there is one."""
+    def _take_head_start(
+        self, rnd: Round, records: Records, tuning: Tuning, ahead: HeadStart
+    ) -> None:
+        """Take the first steps of the round after `rnd`, until a task arrives; collective."""
+        assert tuning.seconds is not None, "only a round with a duration has a head start"
+        end_checkpoints(rnd)
+        if ahead.is_interrupted():
+            return
+        runner, following = self._runner, replace(rnd, number=rnd.number + 1)
+        runner.log(f"taking a head start into round {following.number}")
+        _, batches = self._draw_batches(following, records, tuning, done=0)
+        progress = _Progress(pass_tokens=runner.micro_batches.tokens)
+        clock = TimeLimit(HEAD_START_SHARE * tuning.seconds, runner.ranks)
+        with ahead.record(progress=progress, clock=clock):
+            clock.start()
+            for batch in batches:
+                rnd.alive()  # The task is over, so only the hang detection hears of these steps.
+                scale = _scale_rate(following, tuning, progress.steps, len(batches), clock.seconds)
+                self._advance(batch, tuning.learning_rate * scale, progress, clock)
+                if clock.is_over or ahead.is_interrupted():
+                    break
+        runner.log(f"the head start ended after step {progress.steps}, {clock.seconds:.1f} s")
+
+    def _resume(
+        self, rnd: Round, records: Records, tuning: Tuning, ahead: HeadStart | None
+    ) -> tuple[_Progress, TimeLimit]:
+        """Size the micro-batches, and continue from a checkpoint or else from a head start."""
         runner = self._runner
         if self._fitted_tokens is None:
-            has_moments = any(self.optimizer.state.values())
-            self._fitted_tokens = runner.fit_training(records, tuning, has_moments=has_moments)
+            self._fitted_tokens = runner.fit_training(
+                records,
+                tuning,
+                has_moments=any(self.optimizer.state.values()),
+                spare_copies=int(ahead is not None and ahead.is_resident),
+            )
         progress = _Progress(pass_tokens=self._fitted_tokens)
         clock = TimeLimit(tuning.seconds, runner.ranks)
         rnd.resume(optimizer=self.optimizer, progress=progress, clock=clock)
+        if ahead is not None and progress.steps:
+            ahead.drop()  # The checkpoint has the round's first steps already.
+        elif ahead is not None and ahead.apply(progress=progress, clock=clock):
+            count_earlier_steps(rnd, progress.steps)
+            runner.log(f"round {rnd.number} continues its head start after step {progress.steps}")
         # Other micro-batches would round differently, so a resumed round keeps its own if they fit.
         progress.pass_tokens = min(progress.pass_tokens, self._fitted_tokens)
         runner.micro_batches.tokens = progress.pass_tokens
         return progress, clock
+
+    def _draw_batches(
+        self, rnd: Round, records: Records, tuning: Tuning, *, done: int
+    ) -> tuple[order.Slice, RoundBatches]:
+        """The round's records, and this rank's batches after the first `done`; collective."""
+        ranks, reshuffles = self._runner.ranks, self._recipe.began_before_0_5
+        own = order.choose_slice(rnd, tuning, len(records), ranks, reshuffles=reshuffles)
+        return own, RoundBatches(
+            records=records,
+            count=own.count,
+            batch_size=tuning.batch_size,
+            seed=derive_seed(rnd, own.first),
+            start=own.start,
+            rank=ranks.rank,
+            world=ranks.world,
+            done=done,
+            balances=self._recipe.optimizes_steps,
+        )
+
+    def _advance(
+        self, batch: Batch, rate: float, progress: _Progress, clock: TimeLimit
+    ) -> tuple[float, int]:
+        """Take a step with the learning rate `rate` and count it; return its loss and tokens."""
+        set_learning_rate(self.optimizer, rate)
+        loss, tokens = self._take_step(batch)
+        clock.update()
+        progress.steps += 1
+        progress.tokens += tokens
+        progress.losses += loss
+        return loss, tokens
 
     @functools.cached_property
     def _model(self) -> Any:
