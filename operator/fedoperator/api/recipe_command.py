@@ -77,6 +77,11 @@ class RecipeCommand:
         """Whether an evaluation generates answers."""
         return bool(self.list_values(RECIPE_OPTIONS["maxNewTokens"].name))
 
+    @property
+    def has_head_start(self) -> bool:
+        """Whether the recipe trains between tasks, if its processes stay."""
+        return self.has_flag(RECIPE_OPTIONS["headStart"].name)
+
     def has_flag(self, flag: str) -> bool:
         return (flag, None) in self.options
 

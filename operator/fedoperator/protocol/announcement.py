@@ -68,10 +68,13 @@ class Announcement:
         known = same_spec.requests if same_spec and not status.terminal else {}
         is_shared = status.phase == "Succeeded" and spec.share_result is not False
         exposure = guarantee.find_exposure(spec, status)
+        # A suspension lets an aggregation finish, which is just when sites take a head start.
+        has_head_start = spec.recipe is not None and spec.recipe.head_start
+        stops_early = has_head_start and spec.suspend and status.phase == "Aggregating"
         return cls(
             uid=training.uid,
             name=training.name,
-            phase=status.phase,
+            phase="Suspended" if stops_early else status.phase,
             # Why a running training waits is usually about another site.
             reason=status.reason if status.phase in IDLE_PHASES else "",
             round=status.round,

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
 from fedoperator.api.base import truncate_time
+from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED, TaskResult
 from fedoperator.rounds.observed import AttemptKey, Failure, WorkloadState, WorkloadStatus
@@ -143,6 +144,8 @@ class ResidentRunner(Runner):
         self._queued: dict[str, Task] = {}
         """The tasks that wait for their participant's script, by offer id."""
         self._unrecorded: set[str] = set()
+        self._without_head_start: set[str] = set()
+        """The trainings of which the owner knows that they get no head start here."""
         notes, errors = resident_notes.read_all(folder.root)
         for error in errors:
             log(error)
@@ -192,6 +195,7 @@ class ResidentRunner(Runner):
             self._queued[offer.id] = Task.from_offer(offer, consent)
             self._dispatch(self._queued[offer.id])
         else:
+            self._explain_no_head_start(offer)
             self._free_name(offer)
             self._host.start(offer, consent)
 
@@ -249,6 +253,18 @@ class ResidentRunner(Runner):
         for script in self._scripts.values():
             if script.is_busy:
                 self._note_beginning(script)
+
+    def _explain_no_head_start(self, offer: Offer) -> None:
+        """Tell the owner once that a training asks for a head start, which this agent prevents."""
+        task = offer.task
+        is_prevented = self._hub is None and offer.resident and task.role is Role.TRAIN
+        if not is_prevented or task.uid in self._without_head_start:
+            return
+        command = RecipeCommand.parse(offer.trainer)
+        if command is not None and command.has_head_start:
+            self._without_head_start.add(task.uid)
+            remedy = "to allow it, run the agent with --resident (site.resident in Helm)"
+            self._log(f"{consent_name(offer)} trains without a head start; {remedy}")
 
     def _follow_task(self, script: Script, processes: WorkloadStatus) -> None:
         if script.channel.is_done:

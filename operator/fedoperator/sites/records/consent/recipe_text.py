@@ -16,7 +16,9 @@ _SETTINGS = {
     "maxNewTokens": "It generates answers of up to {} tokens for your test records, to score them.",
     "maxTestRecords": "It evaluates at most {} of your records.",
     "cachePrefix": "It computes the system prompt once in a step, which does not affect privacy.",
+    "headStart": "It also trains between tasks, while it waits for the next global model.",
 }
+_NO_HEAD_START = "That applies only once your agent runs with --resident (site.resident in Helm)."
 
 
 def list_labels(labels: Sequence[str]) -> str:
@@ -49,7 +51,8 @@ def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> I
     allow = spec.allow
     assert allow is not None
     if (command := RecipeCommand.parse(allow)) is not None:
-        yield from _describe_task(command, allow, on_cluster)
+        is_resident = consent.status.resident is not None
+        yield from _describe_task(command, allow, on_cluster, is_resident=is_resident)
         if names := command.with_answers(spec.give).list_values(RECIPE_OPTIONS["encoding"].name):
             yield "Encoding", quote(names[-1]) + (" (yours)" if spec.give.encoding else "")
         yield "Columns", describe_columns(command, spec.give)
@@ -60,7 +63,9 @@ def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> I
     yield from _describe_lost_mapping(consent.spec.give, keep_fitting(allow, consent.spec.give))
 
 
-def _describe_task(command: RecipeCommand, allow: Permissions, on_cluster: bool) -> Iterator[Row]:
+def _describe_task(
+    command: RecipeCommand, allow: Permissions, on_cluster: bool, *, is_resident: bool
+) -> Iterator[Row]:
     what = "a LoRA adapter" if command.has_flag("--lora") else "all weights"
     layers = command.list_values(RECIPE_OPTIONS["loraLayers"].name)
     if layers and command.has_flag("--lora"):
@@ -78,6 +83,8 @@ def _describe_task(command: RecipeCommand, allow: Permissions, on_cluster: bool)
     for setting, sentence in _SETTINGS.items():
         if (name := RECIPE_OPTIONS[setting].name) in given:
             yield "", sentence.format(quote(given[name] or ""))
+    if command.has_head_start and not is_resident:
+        yield "", _NO_HEAD_START
     use = "to read" if allow.only_evaluates and command.list_values("--files") else "to train"
     files = f"{quote_all(command.list_values('--files')) or 'none'} {use}"
     if tests := command.list_values("--test-files"):
