@@ -29,6 +29,8 @@ _INDEXING = {"index", "index_put_", "_index_put_impl_"}
 _ACCEPT_CPU_TENSORS = {"copy_", "_foreach_copy_", *_INDEXING}
 _libraries: list[torch.library.Library] = []
 """Keeps the replacements alive, because torch removes those of a collected library."""
+_meta_results: dict[str, Any] = {}
+"""By call. The meta device's kernels are slow, and every layer of a model makes the same calls."""
 
 
 class _Mode:
@@ -143,6 +145,9 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
     # The fused attention of CUDA has no CPU kernel, however small its tensors are.
     is_fused = name.startswith("_scaled_dot_product")
     hollow = any(map(_is_hollow, tensors)) or (_mode.hollow and is_fused)
+    if hollow and name == "masked_select":  # the meta device cannot tell the result's shape
+        values, mask = torch.broadcast_tensors(*args)  # type: ignore[no-untyped-call]
+        return values[mask]
     if hollow and name in _INDEXING:
         args = args[0], _resolve_masks(args[1]), *args[2:]
     elif hollow and name.endswith("_"):
@@ -153,8 +158,20 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
         op = functools.partial(_run_with_generator, _derive_generator(None, device), op)
     outs = [kwargs[argument.name] for argument in schema.arguments if argument.is_out]
     call = _Call(device, outs, hollow=hollow)
+    key = None
+    if hollow and not schema.is_mutable and "generator" not in kwargs:
+        key = repr((op, torch.get_default_dtype(), tree_map(_describe, (args, kwargs))))
+    if key in _meta_results:
+        return tree_map(call.to_device, _meta_results[key])
     result = op(*tree_map(call.to_host, args), **tree_map(call.to_host, kwargs))
+    if key is not None:
+        _meta_results[key] = result
     return tree_map(call.to_device, result)
+
+
+def _describe(value: Any) -> Any:
+    """All that the meta device sees of an argument."""
+    return (value.shape, value.stride(), value.dtype) if isinstance(value, torch.Tensor) else value
 
 
 class _Call:

@@ -130,7 +130,7 @@ def compare_with_cpu(
 
     query, key, value = (one.transpose(0, 1) for one in on_cpu)
     expected = nn.functional.scaled_dot_product_attention(query, key, value, mask, **options)
-    expected.transpose(0, 1).backward(upstream.float())
+    expected.transpose(0, 1).backward(upstream.float())  # type: ignore[no-untyped-call]
     scores = query @ key.repeat_interleave(4 // shared_heads, 0).mT * (scale or size**-0.5)
 
     arguments: list[Any] = [*on_gpu, accumulate(*queries), accumulate(*keys), 14, max(keys)]
@@ -138,7 +138,7 @@ def compare_with_cpu(
     out, logsumexp = varlen.varlen_attn(
         *arguments, window_size=window, return_aux=wanted, **options
     )
-    out.backward(upstream.cuda())  # type: ignore[no-untyped-call]
+    out.backward(upstream.cuda())
 
     torch.testing.assert_close(
         [out, logsumexp, *(one.grad for one in on_gpu)],
@@ -232,15 +232,30 @@ def check_hollow_attention() -> None:
     assert peak / large.nbytes == pytest.approx(6.07, abs=0.05)
 
 
+def check_hollow_results() -> None:
+    large = make_ones(128, 64)
+    for _ in range(2):  # the second time, the simulation remembers the results' layouts
+        sums = [large.sum(0), large.sum(1), large.T.sum(0), large.float().sum(0)]
+        assert [(len(one), one.itemsize) for one in sums] == [(64, 2), (128, 2), (128, 2), (64, 4)]
+        assert [one.neg().stride() for one in (large, large.T)] == [(64, 1), (1, 64)]
+    first, second = large.neg(), large.neg()
+    assert first.data_ptr() != second.data_ptr()
+    for count in (3, 5):
+        assert large.masked_select(torch.arange(64, device="cuda") < count).shape == (128 * count,)
+
+
 @pytest.mark.parametrize(
     ("check", "options"),
     [
         ("check_mistakes", {}),
         ("check_old_card", {"capability": 75}),
         ("check_hollow_attention", {"hollow": True}),
+        ("check_hollow_results", {"hollow": True}),
     ],
 )
-def test_varlen_attention_on_other_simulated_cards(check: str, options: dict[str, Any]) -> None:
+def test_a_check_passes_on_the_simulated_card_that_it_needs(
+    check: str, options: dict[str, Any]
+) -> None:
     environment = simulated_gpu.build_environment(**options)
     code = f"import sys; sys.path.append({str(ROOT)!r}); import {__name__} as t; t.{check}()"
     run("-c", code, environment=environment)
