@@ -1,6 +1,7 @@
 """Prints the recipes' simulated peak memory per GPU, beside the estimate of `fedtrain plan`.
 
-It exits with 1 if a row exceeds its limit, or if the estimate is off by more than 15%.
+It exits with 1 if a row exceeds its card or its limit, if the estimate is off by more than 15%, or
+if `plan` is wrong about whether the activations are kept.
 
 python -m benchmarks.gpu_memory                        # all rows, in several minutes
 python -m benchmarks.gpu_memory qwen-4bit --layers 2   # a quick look at one of them
@@ -27,16 +28,20 @@ def main() -> int:
         parser.error(f"{min(unknown)} is not one of {', '.join(ROWS)}")
     if options.layers is not None and options.layers < 1:
         parser.error("--layers must be 1 or more")
-    print("| Training, GiB per GPU | Simulated peak | Reserved | `plan` | Limit | torchtune |")
-    print("|---|---|---|---|---|---|")
+    columns = "Activations | Simulated peak | Reserved | `plan` | Limit | torchtune"
+    print(f"| Training, GiB per GPU | {columns} |\n{'|---' * 7}|")
     misses = []
     for name in options.rows or ROWS:
         row = ROWS[name].with_layers(options.layers) if options.layers else ROWS[name]
         peak = measure_peak(row)
-        cells = [f"{size / GIB:.2f}" for size in peak]
-        estimate = row.estimate_peak()
+        activations = "kept" if peak.keeps_activations else "recomputed"
+        cells = [activations, f"{peak.allocated / GIB:.2f}", f"{peak.reserved / GIB:.2f}"]
+        estimate, plans_to_keep = row.estimate_peak(), row.plan_keeping() is not None
+        if plans_to_keep != peak.keeps_activations:
+            misses.append(f"{name}: plan does not expect the activations to be {activations}")
         error = estimate / peak.allocated - 1
-        if "microBatchSize" not in row.recipe:  # the recipe takes more than it needs, if it can
+        if "microBatchSize" not in row.recipe and not plans_to_keep:
+            # The estimate is the least that the recipe needs, and it takes more if it can.
             cells.append(f"{estimate / GIB:.2f} for one record")
         else:
             cells.append(f"{estimate / GIB:.2f} ({error:+.0%})")

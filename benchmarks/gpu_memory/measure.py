@@ -5,24 +5,33 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from benchmarks.gpu_memory.rows import Row
 from devcluster import simulated_gpu
 
 
 class Peak(NamedTuple):
-    """The most bytes that were in tensors, and that torch's allocator held, in the whole run."""
+    """The most bytes that were in tensors, and that torch's allocator held, in the whole run.
+
+    A trial after which the recipe decides against keeping its activations does not count.
+    """
 
     allocated: int
     reserved: int
+    keeps_activations: bool
 
 
 def measure_peak(row: Row) -> Peak:
     """Raises RuntimeError with the recipe's log if it fails, as it does on too small a card."""
+    return Peak(*run_hollow("benchmarks.gpu_memory.rank", dataclasses.asdict(row), row.card))
+
+
+def run_hollow(module: str, argument: object, card: int) -> Any:
+    """Run a module that takes and prints JSON, on a hollow simulated GPU of `card` MiB."""
     done = subprocess.run(
-        [sys.executable, "-m", "benchmarks.gpu_memory.rank", json.dumps(dataclasses.asdict(row))],
-        env=simulated_gpu.build_environment(mib=row.card, hollow=True),
+        [sys.executable, "-m", module, json.dumps(argument)],
+        env=simulated_gpu.build_environment(mib=card, hollow=True),
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
@@ -30,5 +39,5 @@ def measure_peak(row: Row) -> Peak:
         check=False,
     )
     if done.returncode:
-        raise RuntimeError(f"{row.title} failed:\n{done.stderr}")
-    return Peak(*json.loads(done.stdout))
+        raise RuntimeError(f"{module} failed for {argument}:\n{done.stderr}")
+    return json.loads(done.stdout)

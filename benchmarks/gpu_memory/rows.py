@@ -22,6 +22,7 @@ class Row:
     config: Mapping[str, Any]
     recipe: Mapping[str, Any] = field(default_factory=dict)
     lora: bool = True
+    rank: int = 8
     gpus: int = 1
     records: int = 2
     tokens: int = 2000
@@ -36,9 +37,17 @@ class Row:
 
     def estimate_peak(self) -> int:
         """The bytes of tensors according to `fedtrain plan`."""
-        spec = self.build_spec()
-        setup = gpu_fit.describe_setup(spec, spec.participants[0])
+        setup = self.plan_keeping() or self._describe_setup()
         return gpu_memory.estimate_peak(model_shape.read_shape(self.config), setup)
+
+    def plan_keeping(self) -> gpu_memory.Setup | None:
+        """The pass whose activations `fedtrain plan` expects to be kept on this card, if any."""
+        model = model_shape.read_shape(self.config)
+        return gpu_memory.plan_keeping(model, self._describe_setup(), self.card * 2**20)
+
+    def _describe_setup(self) -> gpu_memory.Setup:
+        spec = self.build_spec()
+        return gpu_fit.describe_setup(spec, spec.participants[0])
 
     def build_spec(self) -> TrainingSpec:
         recipe = {"name": "SFT", "data": {"files": ["train.jsonl"]}, "steps": 2}
@@ -47,7 +56,7 @@ class Row:
                 "rounds": 1,
                 "model": {"base": {"claimName": "base"}},
                 "recipe": {**recipe, "batchSize": self.records * self.gpus, **self.recipe},
-                "adapters": {} if self.lora else None,
+                "adapters": {"rank": self.rank} if self.lora else None,
                 "trainer": {"image": "x", "resources": {"limits": {"nvidia.com/gpu": self.gpus}}},
                 "participants": [{"name": "north", "data": {"claimName": "north"}}],
                 "exchange": {"size": "1Ti"},
@@ -87,8 +96,33 @@ QWEN3_06B = describe_model(
 )
 BERT_LARGE = describe_model("bert", 30522, 1024, 4096, 24, 16, max_position_embeddings=512)
 
-_TWO_RECORDS = {"maxLength": 2048, "microBatchSize": 2}
+_TWO_RECORDS = {"maxLength": 2048, "microBatchSize": 2, "gradientCheckpointing": True}
 ROWS = {
+    # These two are the manifests of docs/how-to/large-models.md, with the longest records. Their
+    # cards are those of `plan`, less a GiB for CUDA and another for NCCL.
+    "qlora-8b": Row(
+        title="The manifest for QLoRA of 8B, 16 GB card",
+        config=LLAMA_8B,
+        recipe={
+            "data": {"files": ["*.jsonl"], "holdOut": 0.05},
+            "maxLength": 2048,
+            "quantization": "NF4",
+        },
+        rank=16,
+        records=16,
+        tokens=2048,
+        card=14_336,  # some cards that are sold as 16 GB have only 15 GiB
+    ),
+    "lora-70b": Row(
+        title="The manifest for LoRA of 70B, eight 40 GB cards",
+        config=LLAMA_70B,
+        recipe={"data": {"files": ["*.jsonl"]}, "maxLength": 2048, "fsdp": True},
+        rank=16,
+        gpus=8,
+        records=4,
+        tokens=2048,
+        card=38_912,
+    ),
     "qwen-4bit": Row(
         title="Qwen3-8B, 4 bits",
         config=QWEN3_8B,
@@ -108,11 +142,16 @@ ROWS = {
         torchtune=27.6,
     ),
     "qwen-24gb": Row(
-        title="Qwen3-8B, 4 bits, 8 records, no `microBatchSize`, 24 GB card",
+        title="Qwen3-8B, 4 bits, 8 records, default settings, 24 GB card",
         config=QWEN3_8B,
         recipe={"maxLength": 2048, "quantization": "NF4"},
         records=8,
         card=22_500,  # what CUDA leaves of the smallest cards that are sold as 24 GB
+    ),
+    "llama-80gb": Row(
+        title="Llama 8B, LoRA, default settings",
+        config=LLAMA_8B,
+        recipe={"maxLength": 2048},
     ),
     "llama-all": Row(
         title="Llama 8B, all weights, `fsdp` on 8",

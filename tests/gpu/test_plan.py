@@ -1,12 +1,19 @@
 """The memory that `fedtrain plan` expects is what the recipe takes on a simulated GPU."""
 
+import re
+
 import pytest
+import yaml
 
 from benchmarks.gpu_memory.measure import measure_peak
-from benchmarks.gpu_memory.rows import Row, describe_model
-from fedoperator.forecast.gpu_fit import MARGIN
+from benchmarks.gpu_memory.rows import ROWS, Row, describe_model
+from fedoperator.api.training import TrainingSpec
+from fedoperator.forecast.gpu_fit import MARGIN, describe_setup
+from tests.support.kubectl import ROOT
 
 pytestmark = [pytest.mark.gpu, pytest.mark.release]
+
+LLAMA = describe_model("llama", 64000, 2048, 8192, 3, 16, num_key_value_heads=4)
 
 
 def test_the_estimate_is_near_the_simulated_peak() -> None:
@@ -14,11 +21,31 @@ def test_the_estimate_is_near_the_simulated_peak() -> None:
     # also fails if the recipe stops checkpointing activations or computing its loss in pieces.
     row = Row(
         title="a small Llama",
-        config=describe_model("llama", 64000, 2048, 8192, 3, 16, num_key_value_heads=4),
-        recipe={"maxLength": 2048, "microBatchSize": 4},
+        config=LLAMA,
+        recipe={"maxLength": 2048, "microBatchSize": 4, "gradientCheckpointing": True},
         records=4,
     )
     assert row.estimate_peak() == pytest.approx(measure_peak(row).allocated, rel=MARGIN)
+
+
+@pytest.mark.parametrize(("card", "tokens"), [(7400, 4096), (5400, 2048), (3800, None)])
+def test_plan_knows_on_which_cards_activations_are_kept(card: int, tokens: int | None) -> None:
+    config = LLAMA | {"num_hidden_layers": 8}
+    row = Row(title="a small Llama", config=config, recipe={"maxLength": 2048}, card=card)
+    kept, peak = row.plan_keeping(), measure_peak(row)
+    assert (kept and kept.max_length) == tokens
+    assert peak.keeps_activations == (kept is not None)
+    if kept:
+        assert row.estimate_peak() == pytest.approx(peak.allocated, rel=MARGIN)
+
+
+@pytest.mark.parametrize("name", ["qlora-8b", "lora-70b"])
+def test_the_benchmark_measures_the_manifests_of_the_guide(name: str) -> None:
+    guide = (ROOT / "docs/how-to/large-models.md").read_text()
+    (manifest,) = re.findall(rf'(?s)```yaml title="{name}.yaml"\n(.*?)```', guide)
+    specs = TrainingSpec.model_validate(yaml.safe_load(manifest)["spec"]), ROWS[name].build_spec()
+    documented, measured = (describe_setup(spec, spec.participants[0]) for spec in specs)
+    assert measured == documented
 
 
 PAIR = {"vocab_size": 32128, "d_model": 1024, "decoder_start_token_id": 0}
@@ -35,7 +62,8 @@ for part in ("encoder", "decoder"):
     ("config", "lora", "fields"),
     [
         (FLAN, True, {}),
-        (FLAN, False, {"fsdp": True}),
+        (FLAN, True, {"gradientCheckpointing": True}),
+        (FLAN, False, {"fsdp": True, "gradientCheckpointing": True}),
         (T5, False, {"keepActivations": True}),
         (BART, True, {"keepActivations": True}),
     ],
