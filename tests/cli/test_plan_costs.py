@@ -1,10 +1,13 @@
 """`fedtrain plan` tells a participant's disks and memory, and the share of time spent computing."""
 
 import json
+import re
 
 import pytest
 
+from benchmarks.gpu_memory.rows import LLAMA_8B
 from fedoperator.cli import main
+from tests.support import docs
 from tests.support.planner import GIB, Planner, a_participant, with_gpus
 
 WEIGHTS, ADAPTER = 8.03e9, 41_943_040
@@ -60,22 +63,115 @@ def test_the_share_counts_every_stage_and_the_checkpoints(plan):
     assert time["share"] == pytest.approx(3600 / (3600 + lost))
 
 
-def test_the_length_for_95_percent_is_the_shortest(plan):
-    def find_share(minutes):
-        recipe = {"fsdp": True, "duration": f"{minutes}m"}
-        return read(plan, *SPEEDS, **ALL_WEIGHTS | {"recipe": recipe})["round"]["share"]
+@pytest.mark.parametrize("head_start", [False, True])
+def test_the_length_for_95_percent_is_the_shortest(plan, head_start):
+    def time_round(minutes):
+        recipe = {"fsdp": True, "duration": f"{minutes}m", "headStart": head_start}
+        return read(plan, *SPEEDS, **ALL_WEIGHTS | {"recipe": recipe})["round"]
 
-    minutes = round(read(plan, *SPEEDS, **ALL_WEIGHTS)["round"]["needed"] / 60)
-    assert find_share(minutes - 1) < 0.95 <= find_share(minutes)
+    minutes = round(time_round(60)["needed"] / 60)
+    assert time_round(minutes - 1)["share"] < 0.95 <= time_round(minutes)["share"]
 
 
-def test_the_cores_that_it_suggests_make_the_aggregator_as_fast_as_its_volume(plan):
-    cores = plan.run(*SPEEDS, **ALL_WEIGHTS)[1].partition("requests.cpu: ")[2].split()[0]
-    larger = ALL_WEIGHTS | {"aggregation": {"resources": {"requests": {"cpu": int(cores)}}}}
-    told = read(plan, *SPEEDS, **larger)
+def with_aggregator(cores, shards=1, kind="requests"):
+    return ALL_WEIGHTS | {"aggregation": {"resources": {kind: {"cpu": cores}}, "shards": shards}}
+
+
+def read_suggestion(output):
+    """The cores and the shards, where those that it does not name are None."""
+    found = re.search(r"requests\.cpu: (\d+)(?: and aggregation\.shards: (\d+))?", output)
+    return tuple(number and int(number) for number in found.groups()) if found else (None, None)
+
+
+def test_an_aggregator_follows_amdahls_law_up_to_four_cores(plan):
+    def time(*given):
+        told = read(plan, "--disk", "1000GB/s", **with_aggregator(*given))
+        return told["round"]["idle"]["aggregate"]
+
+    one, two, four = time(1), time(2), time(4)
+    assert one / 2 < two < one
+    assert two - four == pytest.approx((one - two) / 2)
+    assert time(8) == four
+    assert time(4, 3) == pytest.approx(four / 3)
+    assert time("500m", 1, "limits") == pytest.approx(2 * one)
+
+
+@pytest.mark.parametrize(
+    ("changed", "starts"),
+    [({}, False), (with_aggregator(1, 2), True), ({"pods": "PerRound"}, True)],
+)
+def test_only_a_single_resident_aggregator_needs_no_new_pod(plan, changed, starts):
+    stages = read(plan, *SPEEDS, **ALL_WEIGHTS | changed)["round"]["idle"]
+    assert ("start the aggregator" in stages) == starts
+
+
+def test_it_suggests_the_fewest_shards_that_are_as_fast_as_the_volume(plan):
+    cores, shards = read_suggestion(plan.run(*SPEEDS, **ALL_WEIGHTS)[1])
+    assert cores <= 4
+    told = read(plan, *SPEEDS, **with_aggregator(cores, shards))
     moved = told["moved"]["read"]["aggregate"] + told["moved"]["written"]["aggregate"]
     assert told["round"]["idle"]["aggregate"] == pytest.approx(moved / 3e9)
-    assert "requests.cpu" not in plan.run(*SPEEDS, **larger)[1]
+    fewer = read(plan, *SPEEDS, **with_aggregator(4, shards - 1))
+    assert fewer["round"]["idle"]["aggregate"] > moved / 3e9
+    assert "requests.cpu" not in plan.run(*SPEEDS, **with_aggregator(cores, shards))[1]
+
+
+@pytest.mark.parametrize(("pods", "has_shards"), [("Resident", False), ("PerRound", True)])
+def test_it_suggests_shards_only_if_they_save_more_than_their_start(plan, pods, has_shards):
+    smaller = LLAMA_8B | {"num_hidden_layers": 2, "vocab_size": 1024}
+    output = plan.run(*SPEEDS, config=smaller, **ALL_WEIGHTS | {"pods": pods})[1]
+    cores, shards = read_suggestion(output)
+    assert cores is not None
+    assert (shards is not None) == has_shards
+
+
+def test_it_suggests_no_shards_for_sealed_updates(plan):
+    privacy = {"roster": "ab" * 16, "keyHolders": ["a", "b", "c"]}
+    given = {
+        "privacy": privacy,
+        "strategy": {"name": "DiLoCo", "normBound": 1},
+        "weight": {"by": "Uniform"},
+        "recipe": {"fsdp": True},
+        "compression": {"download": "Int4"},
+        "quorum": {"minimum": 4, "deadline": "24h"},
+    }
+    output = plan.run(*SPEEDS, **ALL_WEIGHTS | given)[1]
+    assert read_suggestion(output) == (4, None), output
+
+
+def with_head_start(duration):
+    return with_aggregator(4) | {"recipe": {"fsdp": True, "duration": duration, "headStart": True}}
+
+
+def test_with_a_head_start_only_saving_encoding_and_loading_block(plan):
+    time = read(plan, *SPEEDS, **with_head_start("30m"))["round"]
+    blocking = sum(time["idle"][name] for name in ("save the optimizer", "encode", "load"))
+    assert time["checkpoints"] == 0  # the 27 minutes until the first one begin with the task
+    assert time["share"] == pytest.approx(1800 / (1800 + blocking))
+
+
+def test_a_head_start_ends_after_a_third_of_the_duration(plan):
+    time = read(plan, *SPEEDS, **with_head_start("6m"))["round"]
+    assert time["head_start"] == pytest.approx(120)
+    whole = 360 + sum(time["idle"].values()) - time["head_start"]
+    assert time["share"] == pytest.approx(360 / whole)
+
+
+def test_a_head_start_at_sites_names_the_flag_of_their_agents(plan):
+    in_cluster = {"participants": [a_participant("north")], "exchange": {"size": "1Ti"}}
+    assert "--resident" in plan.run(**with_head_start("20m"))[1]
+    assert "--resident" not in plan.run(**ALL_WEIGHTS)[1]
+    assert "--resident" not in str(read(plan, **with_head_start("20m") | in_cluster))
+
+
+def test_the_diloco_manifest_of_the_guide_computes_95_percent_of_the_time(tmp_path, capsys):
+    docs.write_files(docs.DOCS / "how-to/large-models.md", tmp_path)
+    (tmp_path / "config.json").write_text(json.dumps(LLAMA_8B))
+    options = ["--model", str(tmp_path / "config.json"), *SPEEDS, "-o", "json"]
+    assert main.main(["plan", str(tmp_path / "diloco-8b.yaml"), *options]) == 0
+    told = json.loads(capsys.readouterr().out)
+    assert (told["rounds"], told["round"]["training"]) == (210, 20 * 60)
+    assert told["round"]["share"] >= 0.95
 
 
 def test_steps_take_as_long_as_their_tokens_need(plan):

@@ -16,7 +16,9 @@ from fedoperator.forecast import transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.forecast.site_costs import SiteCosts
-from fedtrain.contract import AGGREGATOR_THREADS, PATCH_THREADS, Role, choose_checkpoint_interval
+from fedoperator.rounds.observed import AttemptKey
+from fedoperator.rounds.resident_pods import is_dispatched
+from fedtrain.contract import HEAD_START_SHARE, PATCH_THREADS, Role, choose_checkpoint_interval
 
 USUAL_DISK = 1e9
 """Bytes per second, if the user names no speed."""
@@ -26,6 +28,14 @@ _SAVING, _LOADING, _ENCODING, _PATCHING = 2.5e-9, 1.7e-9, 5.1e-9, 4.0e-9
 """CPU seconds for each byte of a checkpoint, and for each byte of the model."""
 _AGGREGATOR_READING, _AGGREGATOR_WRITING = 1.2e-9, 4.2e-9
 """CPU seconds for each byte, which include checking, hashing and the arithmetic."""
+_SERIAL_SHARE = 0.2
+"""The part of an aggregation that more cores in a pod do not shorten, as in Amdahl's law. It is
+from `python -m benchmarks.aggregation --only cores` on two cores."""
+_MOST_CORES = 4
+"""A pod's further cores count for nothing, because two cores tell too little about so many."""
+_MOST_SHARDS = 64
+_AGGREGATOR_START_SECONDS = 15.0
+"""An allowance for scheduling the aggregator's pods, which import no large library."""
 _POD_START_SECONDS = 60.0
 """An allowance for scheduling a pod, importing the libraries and loading the base model."""
 _LONGEST_MINUTES = 24 * 60
@@ -37,16 +47,27 @@ class RoundTime:
 
     Attributes:
         idle: the seconds of each stage between two rounds' steps, in their order.
+        head_start: the seconds of `training` that pass during those stages.
         checkpoint, checkpoints: the seconds of one checkpoint, and their number in a round.
         needed: the shortest training in a round with which `share` reaches GOAL, if any does.
     """
 
     training: float
     idle: Mapping[str, float]
+    head_start: float
     checkpoint: float
     checkpoints: int
     share: float
     needed: float | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Aggregator:
+    """`shards` pods with `cores` each, and the seconds that they would save in each round."""
+
+    cores: int
+    shards: int
+    saved: float
 
 
 def estimate_round(
@@ -67,25 +88,34 @@ def estimate_round(
     encoded = needs.update_bytes + transfers.estimate_remainders(spec, model).participant // 2
     is_patched = needs.patch_bytes and any(one.site for one in spec.participants)
     is_resident = spec.pods == "Resident"
-    stages = {
-        "save the optimizer": _time_saving(site.optimizer, ranks, disk),
-        "encode": max(_ENCODING * whole / ranks, encoded / disk),
+    exchange = {
         "upload": 8 * line.current.up / line.bits_per_second if line else 0,
+        "start the aggregator": _time_aggregator_start(spec),
         "aggregate": time_aggregation(spec, needs, disk),
         "download": 8 * line.current.down / line.bits_per_second if line else 0,
         "patch": max(_PATCHING * whole / PATCH_THREADS, whole / disk) if is_patched else 0,
+    }
+    stages = {
+        "save the optimizer": _time_saving(site.optimizer, ranks, disk),
+        "encode": max(_ENCODING * whole / ranks, encoded / disk),
+        **exchange,
         "start the pods": 0 if is_resident else _POD_START_SECONDS,
         "load": _LOADING * (whole + (0 if is_resident else site.optimizer)) / ranks,
     }
     idle, checkpoint = sum(stages.values()), time_checkpoint(spec, site, disk)
+    # The other stages are the work of the training process itself, which cannot take steps then.
+    usable = sum(exchange.values()) if spec.recipe and spec.recipe.head_start else 0.0
+    head_start = _time_head_start(training, usable)
     lengths = (60.0 * minutes for minutes in range(1, _LONGEST_MINUTES + 1))
+    enough = (t for t in lengths if _compute_share(t, idle, usable, checkpoint) >= GOAL)
     return RoundTime(
         training=training,
         idle={name: seconds for name, seconds in stages.items() if seconds},
+        head_start=head_start,
         checkpoint=checkpoint,
-        checkpoints=_count_checkpoints(training, checkpoint),
-        share=_compute_share(training, idle, checkpoint),
-        needed=next((t for t in lengths if _compute_share(t, idle, checkpoint) >= GOAL), None),
+        checkpoints=_count_checkpoints(training - head_start, checkpoint),
+        share=_compute_share(training, idle, usable, checkpoint),
+        needed=next(enough, None),
     )
 
 
@@ -94,24 +124,48 @@ def time_checkpoint(spec: TrainingSpec, site: SiteCosts, disk: float) -> float:
 
 
 def time_aggregation(spec: TrainingSpec, needs: Forecast, disk: float) -> float:
-    computing = _sum_aggregation_cpu(needs) / count_aggregator_cores(spec)
-    return max(computing, _count_aggregated(needs) / disk)
+    """The seconds of an aggregation, once its pods have started."""
+    return _time_pods(needs, disk, _count_pod_cores(spec), spec.aggregation.shards)
 
 
 def count_aggregator_cores(spec: TrainingSpec) -> float:
-    """The cores of all aggregator pods. One without a limit has its request, and at least one."""
+    """The cores that count, of all aggregator pods."""
+    return _count_pod_cores(spec) * spec.aggregation.shards
+
+
+def choose_aggregator(spec: TrainingSpec, needs: Forecast, disk: float) -> Aggregator:
+    """The fastest aggregator with the fewest pods and cores, counting the start of new pods."""
+    now = _time_aggregator_start(spec) + time_aggregation(spec, needs, disk)
+    choices = []
+    for shards in range(1, 2 if spec.key_holders else _MOST_SHARDS + 1):
+        sharded = spec.aggregation.model_copy(update={"shards": shards})
+        start = _time_aggregator_start(spec.model_copy(update={"aggregation": sharded}))
+        for cores in range(1, _MOST_CORES + 1):
+            seconds = start + _time_pods(needs, disk, cores, shards)
+            choices.append(Aggregator(cores=cores, shards=shards, saved=now - seconds))
+    return max(choices, key=lambda one: one.saved)
+
+
+def _count_pod_cores(spec: TrainingSpec) -> float:
+    """A pod without a limit has its request, and at least one core."""
     given = spec.aggregation.resources
     limit = (given.limits or {}).get("cpu") if given else None
     request = (given.requests or {}).get("cpu", 0) if given else 0
     each = max(float(parse_quantity(request)), 1.0)
     if limit is not None:
         each = float(parse_quantity(limit))
-    return min(max(each, 0.1), AGGREGATOR_THREADS) * spec.aggregation.shards
+    return min(max(each, 0.1), _MOST_CORES)
 
 
-def count_useful_cores(needs: Forecast, disk: float) -> int:
-    """The cores with which the aggregator is as fast as its volume."""
-    return math.ceil(_sum_aggregation_cpu(needs) * disk / _count_aggregated(needs))
+def _time_pods(needs: Forecast, disk: float, cores: float, shards: int) -> float:
+    """Shards divide all the work, but the `cores` of each only its parallel part."""
+    factor = _SERIAL_SHARE / min(cores, 1) + (1 - _SERIAL_SHARE) / cores
+    return max(factor * _sum_aggregation_cpu(needs) / shards, _count_aggregated(needs) / disk)
+
+
+def _time_aggregator_start(spec: TrainingSpec) -> float:
+    key = AttemptKey(role=Role.AGGREGATE, round=1, participant="", attempt=1)
+    return 0 if is_dispatched(spec, key) else _AGGREGATOR_START_SECONDS
 
 
 def _sum_aggregation_cpu(needs: Forecast) -> float:
@@ -142,5 +196,11 @@ def _count_checkpoints(training: float, checkpoint: float) -> int:
     return math.ceil(training / choose_checkpoint_interval(checkpoint)) - 1 if checkpoint else 0
 
 
-def _compute_share(training: float, idle: float, checkpoint: float) -> float:
-    return training / (training + idle + checkpoint * _count_checkpoints(training, checkpoint))
+def _time_head_start(training: float, usable: float) -> float:
+    return min(usable, HEAD_START_SHARE * training)
+
+
+def _compute_share(training: float, idle: float, usable: float, checkpoint: float) -> float:
+    """A head start may fill the `usable` seconds of `idle`, and saves no checkpoints."""
+    rest = training - _time_head_start(training, usable)
+    return training / (rest + idle + checkpoint * _count_checkpoints(rest, checkpoint))

@@ -2,7 +2,6 @@
 
 import argparse
 import dataclasses
-import math
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from pathlib import Path
@@ -31,7 +30,7 @@ from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.rounds import admission
 from fedoperator.runtime import roster_terms
-from fedtrain.contract import AGGREGATOR_THREADS, Role
+from fedtrain.contract import Role
 
 DESCRIPTION = """\
 Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round,
@@ -201,6 +200,7 @@ def run(options: argparse.Namespace) -> int:
     if site is not None:
         remarks += costs.warn_of_short_grace(spec, site, disk)
         remarks += costs.warn_of_little_memory(spec, site)
+    remarks += costs.remind_of_resident_agents(spec)
     if spec.strategy.is_custom:
         remarks.append("not counted: your strategy's slots, each of which is as large as the model")
     if seen is not None:
@@ -316,13 +316,13 @@ def _format_sizes(training: Training, needs: Forecast, disk: float) -> Iterator[
         f"aggregator  {format_bytes(needs.memory)} of memory, {_format_estimate(seconds)} per "
         f"round with {cores:g} core{'s' * (cores != 1)} and a volume of {disk / 1e9:.3g} GB/s"
     )
-    useful = round_time.count_useful_cores(needs, disk)
-    if useful > cores and seconds > _NOTICEABLE_SECONDS:
-        shards = math.ceil(useful / AGGREGATOR_THREADS)
-        split = f" and aggregation.shards: {shards}" if shards > 1 else ""
+    best = round_time.choose_aggregator(spec, needs, disk)
+    if best.saved > _NOTICEABLE_SECONDS:
+        is_split = max(best.shards, spec.aggregation.shards) > 1
+        split = f" and aggregation.shards: {best.shards}" if is_split else ""
         yield (
-            f"            to keep up with the volume, set aggregation.resources.requests.cpu: "
-            f"{math.ceil(useful / shards)}{split}"
+            f"            to shorten that by {_format_estimate(best.saved)}, set "
+            f"aggregation.resources.requests.cpu: {best.cores}{split}"
         )
 
 

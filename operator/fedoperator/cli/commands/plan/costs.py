@@ -90,10 +90,13 @@ def format_site(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[st
 
 def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
     saving = time.checkpoints * time.checkpoint
-    training, idle = format_seconds(time.training), format_seconds(sum(time.idle.values()) + saving)
+    training = format_seconds(time.training)
+    idle = format_seconds(sum(time.idle.values()) + saving - time.head_start)
     yield f"computing   {time.share:.1%} of the time: {training} of steps, {idle} idle"
     for name, seconds in time.idle.items():
         yield f"{_INDENT}  {name}: {format_seconds(seconds)}"
+    if time.head_start:
+        yield f"{_INDENT}  less the head start: {format_seconds(time.head_start)}"
     if time.checkpoint:
         count = pluralize(time.checkpoints, "checkpoint")
         every = format_seconds(choose_checkpoint_interval(time.checkpoint))
@@ -104,6 +107,15 @@ def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
         yield f"{_INDENT}{round_time.GOAL:.0%} needs rounds of {time.needed / 60:.0f} min"
     if lacks_line:
         yield f"{_INDENT}not counted: the sites' transfers; pass --line"
+
+
+def remind_of_resident_agents(spec: TrainingSpec) -> Iterator[str]:
+    sites = list(dict.fromkeys(one.site for one in spec.participants if one.site))
+    if sites and spec.recipe and spec.recipe.head_start:
+        yield (
+            f"not checked: whether the agent runs with --resident (site.resident in Helm) at "
+            f"{join_first(sites, 3)}; without it, a site has no head start"
+        )
 
 
 def warn_of_short_grace(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[str]:
