@@ -1,6 +1,10 @@
 """Times the same LoRA fine-tuning with fedtrain, Flower and FLARE, from the command to the adapter.
 
-    python -m benchmarks.speed --work FOLDER
+    python -m benchmarks.speed --data FOLDER --work FOLDER
+
+The records are MTS-Dialog's conversations between doctors and patients, each with a section of a
+clinical note (Ben Abacha, Yim, Fan and Lin, 2023, CC BY 4.0). --data is the folder Main-Dataset of
+github.com/abachaa/MTS-Dialog.
 
 If you interrupt the command, run it again to measure the remaining systems. It needs root and
 iproute2, because the systems run in a network namespace that has only the loopback interface. Ray,
@@ -20,10 +24,18 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+import transformers
+
 from benchmarks import finetune, page, programs
 from benchmarks.federations import environments
 from benchmarks.federations.fine_tuning import systems
-from benchmarks.federations.fine_tuning.plan import Plan, measure_loss, write_data
+from benchmarks.federations.fine_tuning.plan import (
+    FILE,
+    Plan,
+    measure_loss,
+    read_records,
+    write_data,
+)
 from fedtrain.recipes.training.loading import has_fast_bf16
 
 _CLONE_NEWNET = 0x40000000  # <linux/sched.h>
@@ -76,14 +88,14 @@ def measure(system: str, plan: Plan, work: Path) -> Result:
 
 def format_table(results: Mapping[str, Result]) -> str:
     rows = [
-        "| | Total | In steps | Outside steps | Share in steps | Memory | Held-out loss |",
+        "| | Total | In steps | Outside steps | Tokens | Memory | Held-out loss |",
         "|---|---|---|---|---|---|---|",
     ]
     for name, result in results.items():
         total, in_steps = result.cost.total, result.cost.in_steps
         times = f"{total:.0f} s | {in_steps:.0f} s | {total - in_steps:.0f} s"
         memory = f"{result.cost.memory / 2**30:.1f} GiB"
-        rows.append(f"| {name} | {times} | {in_steps / total:.0%} | {memory} | {result.loss:.3f} |")
+        rows.append(f"| {name} | {times} | {result.cost.tokens:,} | {memory} | {result.loss:.3f} |")
     return "\n".join(rows)
 
 
@@ -92,21 +104,29 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
+    add("--data", type=Path, required=True, metavar="FOLDER", help=f"has {FILE}")
     add("--work", type=Path, required=True, metavar="FOLDER", help="keeps the data and the runs")
-    add("--rounds", type=int, default=5)
-    add("--steps", type=int, default=5, help="in each round")
+    add("--rounds", type=int, default=4)
+    add("--steps", type=int, default=2, help="in each round")
     add("--system", action="append", choices=systems.SYSTEMS, help="measure only these")
     options = parser.parse_args()
+    if not (options.data / FILE).exists():
+        parser.error(f"--data: {options.data} has no {FILE}")
     # Exit normally at SIGTERM, so that the systems' processes are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     base = options.work.resolve() / "base"
-    work = base.with_name(f"{options.rounds}x{options.steps}")  # no plan reuses another's results
+    # No plan reuses another's results.
+    work = base.with_name(f"dialogues-{options.rounds}x{options.steps}")
     os.environ["CUDA_VISIBLE_DEVICES"] = ""
     lengths = {"rounds": options.rounds, "steps": options.steps}
     plan = Plan(base=str(base), data=str(work / "data"), bf16=has_fast_bf16(), **lengths)
     programs.require("ip")
     download_model(base)
-    write_data(plan)
+    records = read_records(options.data, transformers.AutoTokenizer.from_pretrained(base))
+    try:
+        write_data(plan, records)
+    except ValueError as error:
+        parser.error(f"{error}; lower --rounds or --steps")
     environments.peers()
     leave_network()
     warm_up()

@@ -1,5 +1,6 @@
 """The benchmark beside Flower and FLARE gives all systems the same work, and times our steps."""
 
+import csv
 import json
 import subprocess
 import sys
@@ -9,7 +10,15 @@ import pytest
 
 from benchmarks import speed
 from benchmarks.federations.fine_tuning import systems
-from benchmarks.federations.fine_tuning.plan import TEST_RECORDS, Plan, write_data
+from benchmarks.federations.fine_tuning.plan import (
+    FILE,
+    MAX_LENGTH,
+    TEST_RECORDS,
+    Plan,
+    Record,
+    read_records,
+    write_data,
+)
 from fedoperator.local.validation import validate_training
 
 pytestmark = pytest.mark.release
@@ -20,8 +29,35 @@ def plan(tmp_path: Path) -> Plan:
     return Plan(base=str(tmp_path / "base"), data=str(tmp_path / "data"), rounds=3, steps=2)
 
 
-def test_each_participant_has_one_epoch_of_records_and_none_of_the_test_set(plan: Plan) -> None:
-    write_data(plan)
+class Letters:
+    """A tokenizer with one token for each character."""
+
+    def apply_chat_template(self, messages: list[dict[str, str]]) -> dict[str, list[int]]:
+        return {"input_ids": [ord(letter) for one in messages for letter in one["content"]]}
+
+
+def read_dialogues(folder: Path, dialogues: list[str]) -> list[Record]:
+    with open(folder / FILE, "w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([("section_text", "dialogue"), *(("n", d) for d in dialogues)])
+    return read_records(folder, Letters())
+
+
+def test_repeated_dialogues_and_those_that_would_be_truncated_are_left_out(tmp_path: Path) -> None:
+    longest = "x" * (MAX_LENGTH - 1)
+    records = read_dialogues(tmp_path, ["a\nb", "a\nb", longest, longest + "x"])
+    assert sorted(record["prompt"][0]["content"] for record in records) == ["a\nb", longest]
+
+
+def test_too_few_records_are_refused(plan: Plan, tmp_path: Path) -> None:
+    records = read_dialogues(tmp_path, [str(n) for n in range(47 + TEST_RECORDS)])
+    with pytest.raises(ValueError, match=f"needs {48 + TEST_RECORDS} records"):
+        write_data(plan, records)
+
+
+def test_each_participant_has_one_epoch_of_records_and_none_of_the_test_set(
+    plan: Plan, tmp_path: Path
+) -> None:
+    write_data(plan, read_dialogues(tmp_path, [str(n) for n in range(48 + TEST_RECORDS)]))
     prompts = {
         file.parent.name: {json.loads(line)["prompt"][0]["content"] for line in lines}
         for file in Path(plan.data).glob("*/train.jsonl")
@@ -50,6 +86,7 @@ def test_the_timer_still_finds_the_recipes_step() -> None:
 
 
 def test_the_table_splits_the_time() -> None:
-    result = speed.Result(cost=systems.Cost(total=200, in_steps=150, memory=2**31), loss=1.25)
+    cost = systems.Cost(total=200, in_steps=150, tokens=12345, memory=2**31)
+    result = speed.Result(cost=cost, loss=1.25)
     row = speed.format_table({"FLARE": result}).splitlines()[-1]
-    assert row == "| FLARE | 200 s | 150 s | 50 s | 75% | 2.0 GiB | 1.250 |"
+    assert row == "| FLARE | 200 s | 150 s | 50 s | 12,345 | 2.0 GiB | 1.250 |"

@@ -1,12 +1,20 @@
 """The training that all systems run, its data, and the held-out loss of an adapter."""
 
+import csv
 import json
+import random
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from benchmarks import finetune
+FILE = "MTS-Dialog-TrainingSet.csv"
+TEST_RECORDS = 20
+MAX_LENGTH = 1024
+"""The default of both the recipe and TRL."""
 
-TEST_RECORDS = 100
+Record = dict[str, list[dict[str, str]]]
+"""The messages of `prompt` and of `completion`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,17 +36,35 @@ class Plan:
     alpha: int = 16
 
 
-def write_data(plan: Plan) -> None:
-    """Write 0/train.jsonl, 1/train.jsonl and so on, and test/train.jsonl, with no common record."""
+def read_records(folder: Path, tokenizer: Any) -> list[Record]:
+    """MTS-Dialog's dialogues with their notes, shuffled, without those that would be truncated."""
+    with open(folder / FILE, encoding="utf-8", newline="") as file:
+        notes = {row["dialogue"]: row["section_text"] for row in csv.DictReader(file)}
+    records = []
+    for dialogue, note in notes.items():
+        prompt = [{"role": "user", "content": dialogue.strip()}]
+        completion = [{"role": "assistant", "content": note.strip()}]
+        if len(tokenizer.apply_chat_template(prompt + completion)["input_ids"]) <= MAX_LENGTH:
+            records.append({"prompt": prompt, "completion": completion})
+    random.Random(0).shuffle(records)
+    return records
+
+
+def write_data(plan: Plan, records: Sequence[Record]) -> None:
+    """Write 0/train.jsonl, 1/train.jsonl and so on, and test/train.jsonl, with no common record.
+
+    Raises ValueError if there are too few records.
+    """
     folder, share = Path(plan.data), plan.rounds * plan.steps * plan.batch_size
-    conversations = finetune.draw_conversations(plan.participants * share + TEST_RECORDS, seed=0)
-    parts = {"test": conversations[-TEST_RECORDS:]}
+    needed = plan.participants * share + TEST_RECORDS
+    if needed > len(records):
+        raise ValueError(f"the training needs {needed} records, but there are {len(records)}")
+    parts = {"test": records[-TEST_RECORDS:]}
     for part in range(plan.participants):
-        parts[str(part)] = conversations[part * share : (part + 1) * share]
+        parts[str(part)] = records[part * share : (part + 1) * share]
     for name, own in parts.items():
         (folder / name).mkdir(parents=True, exist_ok=True)
-        rows = ({"prompt": messages[:1], "completion": messages[1:]} for messages in own)
-        (folder / name / "train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+        (folder / name / "train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in own))
 
 
 def measure_loss(plan: Plan, adapter: Path | None) -> float:

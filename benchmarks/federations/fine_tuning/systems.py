@@ -23,10 +23,12 @@ _LIMIT = 3600
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cost:
     """total: seconds from the command to the adapter. in_steps: the mean of the participants'
-    seconds in optimizer steps. memory: the largest sum of the processes' PSS."""
+    seconds in optimizer steps. tokens: those of all steps, without padding. memory: the largest sum
+    of the processes' PSS."""
 
     total: float
     in_steps: float
+    tokens: int
     memory: int
 
 
@@ -109,10 +111,12 @@ def measure(system: str, plan: Plan, folder: Path) -> Cost:
     (folder / "plan.json").write_text(json.dumps(asdict(plan)))
     with watching.Watch(watching.read_pss, interval=2) as watch:
         total = SYSTEMS[system](plan, folder)
-    steps = [float(line) for line in (folder / "steps").read_text().split()]
+    steps = [line.split() for line in (folder / "steps").read_text().splitlines()]
     if len(steps) != plan.participants * plan.rounds * plan.steps:
         raise ValueError(f"{system} took {len(steps)} steps, which is not what the plan says")
-    return Cost(total=total, in_steps=sum(steps) / plan.participants, memory=watch.peak)
+    in_steps = sum(float(seconds) for seconds, _ in steps) / plan.participants
+    tokens = sum(int(count) for _, count in steps)
+    return Cost(total=total, in_steps=in_steps, tokens=tokens, memory=watch.peak)
 
 
 def _build_environment(folder: Path, *, ours: bool = False) -> dict[str, str]:

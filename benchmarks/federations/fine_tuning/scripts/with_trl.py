@@ -36,16 +36,23 @@ def build_trainer(model, records, part, *, steps):
 
     class Stopwatch(transformers.TrainerCallback):
         def on_step_begin(self, *_, **__):
-            self.began = time.monotonic()
+            self.began, self.tokens = time.monotonic(), 0
+
+        def count_tokens(self, _model, _arguments, inputs):
+            self.tokens += int(inputs["attention_mask"].sum())
 
         def on_step_end(self, *_, **__):
             with open(FOLDER / "steps", "a") as file:
-                file.write(f"{time.monotonic() - self.began}\n")
+                file.write(f"{time.monotonic() - self.began} {self.tokens}\n")
 
+    stopwatch = Stopwatch()
+    model.register_forward_pre_hook(stopwatch.count_tokens, with_kwargs=True)
     arguments = trl.SFTConfig(
         str(FOLDER / f"trainer-{part}"),
         max_steps=steps,
-        per_device_train_batch_size=PLAN.batch_size,
+        # On a CPU, one record in each pass is faster than padding or packing a step's records.
+        per_device_train_batch_size=1,
+        gradient_accumulation_steps=PLAN.batch_size,
         learning_rate=PLAN.learning_rate,
         lr_scheduler_type="constant",
         gradient_checkpointing=False,  # TRL's default is slower
@@ -55,4 +62,4 @@ def build_trainer(model, records, part, *, steps):
         report_to=[],
         disable_tqdm=True,
     )
-    return trl.SFTTrainer(model, arguments, train_dataset=records, callbacks=[Stopwatch()])
+    return trl.SFTTrainer(model, arguments, train_dataset=records, callbacks=[stopwatch])

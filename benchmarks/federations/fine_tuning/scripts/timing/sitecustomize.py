@@ -21,10 +21,10 @@ class TimingFinder:
 
         def take_timed_step(*arguments):
             began = time.monotonic()
-            result = take_step(*arguments)
+            loss, tokens = take_step(*arguments)
             with open(os.path.join(os.environ["BENCH_FOLDER"], "steps"), "a") as file:
-                file.write(f"{time.monotonic() - began}\n")
-            return result
+                file.write(f"{time.monotonic() - began} {tokens}\n")
+            return loss, tokens
 
         loop._take_step = take_timed_step
 
