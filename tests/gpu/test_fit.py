@@ -20,7 +20,10 @@ from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.token_classification.recipe import TokenClassification
+from fedtrain.recipes.training import recipe as recipe_module
 from fedtrain.recipes.training import runner as runner_module
+from fedtrain.recipes.training import script
+from fedtrain.recipes.training.memory import MemoryProbe, count_free_bytes
 from fedtrain.recipes.training.micro_batches import MicroBatches
 from fedtrain.recipes.training.private_passes import PrivatePasses
 from fedtrain.recipes.training.runner import ModelRunner
@@ -82,8 +85,9 @@ def leave_free(mib):
 
 
 def run_plainly(site, task, words=()):
-    """Do a task without checkpointing, a search or rounded widths."""
+    """Do a task without checkpointing, packing, a search or rounded widths."""
     with site.patch.context() as patch:
+        patch.setattr(runner_module, "find_packing_obstacle", lambda _: "the test pads")
         patch.setattr(MicroBatches, "fit_training", lambda *_, **__: None)
         patch.setattr(MicroBatches, "round_width", lambda _, length: length)
         site.run(task, words=(*KEEP, *words))
@@ -116,11 +120,90 @@ def test_the_defaults_fit_a_small_card_and_give_the_same_update(site, kind, capf
     site.run(small)
     tokens = int(re.search(r"up to (\d+) tokens", "".join(capfd.readouterr()))[1])
     assert 256 <= max(rows * width for rows, width in shapes) <= tokens < 2048
-    assert {width for _, width in shapes} <= {32, 256}
+    assert all(width in (32, 64) or width % 128 == 0 for _, width in shapes)
+    assert {rows for rows, _ in shapes} == {1} or kind is not SFT
     assert distance(site.update(small), site.update(large)) < 1e-3
     one, other = site.exchange.receipt(large), site.exchange.receipt(small)
     assert (one.steps, one.samples) == (other.steps, other.samples)
     assert one.metrics["loss"] == pytest.approx(other.metrics["loss"], rel=1e-5)
+
+
+def watch_steps_of_defaults(site):
+    """A set that gets, for each real step, whether it packs, recomputes, casts and allows cuDNN."""
+    seen, split = set(), ModelRunner.split
+
+    def watch(runner, batch, *, training):
+        layers = [vars(layer) for layer in runner.recipe.model.modules()]
+        traits = {
+            "packs": runner.packing,
+            "recomputes": any(layer.get("gradient_checkpointing") for layer in layers),
+            "casts": any(layer.get("cast_input_dtype_enabled") for layer in layers),
+            "cuDNN": torch.backends.cuda.cudnn_sdp_enabled(),
+        }
+        seen.update(name for name, is_so in traits.items() if is_so)
+        # The simulation has no cuDNN, which is only switched on to see whether the recipe does.
+        torch.backends.cuda.enable_cudnn_sdp(False)
+        return split(runner, batch, training=training)
+
+    site.patch.setattr(ModelRunner, "split", watch)
+    return seen
+
+
+AS_RELEASED = {"recomputes", "casts", "cuDNN"}
+
+
+@pytest.mark.parametrize(
+    ("case", "expected"),
+    [
+        ("default", {"packs"}),
+        pytest.param("checkpointing", {"packs", "recomputes"}, marks=for_release),
+        pytest.param("micro-batches", set(), marks=for_release),
+        pytest.param("begun", AS_RELEASED, marks=for_release),
+        ("local-only", AS_RELEASED),
+    ],
+)
+def test_what_a_step_does_on_an_empty_card(site, case, expected):
+    site.patch.setattr(script, "has_fast_bf16", lambda: True)
+    if case == "begun":
+        site.patch.setattr("fedtrain.contract.history.READING", 3)
+    begin(site, lengths=(20, 9), intermediate_size=32, max_position_embeddings=128)
+    if case == "local-only":  # the baseline Alone of a training with a budget
+        site.patch.setattr(recipe_module, "runs_local_only", lambda: True)
+    seen = watch_steps_of_defaults(site)
+    task = site.task(steps=1, packing=False, gradientCheckpointing=case == "checkpointing")
+    torch.backends.cuda.enable_cudnn_sdp(True)
+    site.run(task, words=("--micro-batch-size=2",) if case == "micro-batches" else ())
+    assert seen == expected
+
+
+@for_release
+def test_skipping_the_casts_of_adapters_changes_no_bit(site):
+    site.patch.setattr(script, "has_fast_bf16", lambda: True)
+    begin(site, lengths=(20, 9), intermediate_size=32, max_position_embeddings=128)
+    skipping, casting = (site.task(1, attempt, steps=2) for attempt in (1, 2))
+    site.run(skipping)
+    site.patch.setattr(runner_module, "skip_input_casts", lambda _: None)
+    site.run(casting)
+    assert np.array_equal(site.update(skipping), site.update(casting))
+
+
+@for_release
+def test_activations_are_kept_in_smaller_passes_or_else_recomputed_without_a_failed_trial(
+    site, capfd
+):
+    begin(site, num_hidden_layers=8, max_position_embeddings=512)
+    updates, logs = [], []
+    for attempt, mib in enumerate((120, 70, 46), 1):
+        leave_free(mib)
+        failures = torch.cuda.memory_stats()["num_ooms"]
+        site.run(task := site.task(1, attempt, **OPTIONS))
+        assert torch.cuda.memory_stats()["num_ooms"] == failures
+        torch.cuda.set_per_process_memory_fraction(1.0)
+        updates.append(site.update(task))
+        log = "".join(capfd.readouterr())
+        logs.append(re.search(r"activations are (\w+).*up to (\d+) tokens", log, re.S).groups())
+    assert logs == [("kept", "512"), ("kept", "256"), ("recomputed", "512")]
+    assert max(distance(update, updates[0]) for update in updates) < 1e-3
 
 
 @pytest.mark.release
@@ -257,7 +340,7 @@ def test_a_private_step_in_pieces_gives_the_clipped_sum_of_the_cpu(site):
 
 @pytest.mark.release
 def test_the_search_begins_with_a_pass_that_leaves_room_for_cudas_libraries(site):
-    begin(site, lengths=(20, 9), intermediate_size=32)
+    begin(site, TextClassification, lengths=(20, 9), intermediate_size=32)
     shapes, make_up = [], MicroBatches.make_up
 
     def note_shape(batches, shape, **named):
@@ -266,7 +349,7 @@ def test_the_search_begins_with_a_pass_that_leaves_room_for_cudas_libraries(site
 
     site.patch.setattr(MicroBatches, "make_up", note_shape)
     site.run(site.task(steps=1, maxLength=32))
-    assert shapes == [(4, 32), (128, 32)]
+    assert shapes[:2] == [(4, 32), (128, 32)]
 
 
 @pytest.mark.release
@@ -298,7 +381,8 @@ def test_the_search_leaves_no_trace(tmp_path):
         return [one.clone() for one in (*generators, *model.state_dict().values())]
 
     before = read_state()
-    assert runner.fit_training([recipe.make_up(4)], tuning, has_moments=False) == 4096
+    tokens = runner.fit_training([recipe.make_up(4)], tuning, has_moments=False)
+    assert tokens == model.config.max_position_embeddings  # a packed row of the full length
     assert all(map(torch.equal, before, read_state()))
     assert all(weight.grad is None for weight in model.parameters())
     assert not model.training
@@ -320,8 +404,8 @@ def test_ranks_agree_on_what_the_smaller_card_fits(site, fsdp):
         ]
     )
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
-    script = write_script(site, setup=setup)
-    ended = site.exchange.run(script, two, processes=2, arguments=site.words, env=env)
+    text = write_script(site, setup=setup)
+    ended = site.exchange.run(text, two, processes=2, arguments=site.words, env=env)
     assert ended.code == 0, ended.log
     assert 256 <= int(re.search(r"up to (\d+) tokens", ended.log)[1]) < 2048
     assert distance(site.update(two), site.update(one)) < 1e-3
@@ -349,3 +433,22 @@ def test_the_advice_for_a_full_card_names_only_settings_that_are_allowed(
 
 def run_out_of_memory(*_):
     raise torch.OutOfMemoryError
+
+
+@for_release
+def test_a_sharded_pass_grows_up_to_the_longest_record_if_gathered_weights_end_the_search(tmp_path):
+    a_model().save_pretrained(tmp_path)
+    a_tokenizer().save_pretrained(tmp_path)
+    tuning = read_tuning("SFT", {}, lora=False)
+    recipe = SFT(tmp_path, parse_arguments("SFT", []), tuning, rank=None, bf16=False)
+    device = torch.device("cuda", 0)
+    free = count_free_bytes(device)
+
+    class Gathering(MemoryProbe):
+        def _measure(self, shape):  # 70B on a card of 40 GB, whose margin ends before 1024 tokens
+            return free * (0.7 + 0.15 * shape[1] / 1024)
+
+    probe = Gathering(recipe=recipe, device=device, run_pass=None, is_sharded=True, training=True)
+    batches = MicroBatches(recipe, device, None)
+    batches.fit_training(probe, 2048, rows=4, pack=True, find_longest=lambda: 1000)
+    assert batches.tokens == 512

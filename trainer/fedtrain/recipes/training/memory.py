@@ -43,10 +43,9 @@ class MemoryProbe:
             # CUDA loads kernels and creates cuBLAS's handles on first use, outside torch's
             # allocator. If a large first pass had filled the card, that would be a fatal error.
             smallest, *others = shapes
-            if not self._is_ample(self._measure(smallest)):
+            if not self.fits_amply(smallest):
                 return None
-            fitting = (one for one in reversed(others) if self._is_ample(self._measure(one)))
-            return next(fitting, smallest)
+            return next(filter(self.fits_amply, reversed(others)), smallest)
         # A rank that runs out of memory would leave the others waiting for its shards, so each pass
         # is tried only if the smaller ones predict that it fits.
         found = None
@@ -61,6 +60,10 @@ class MemoryProbe:
                 break
             found = shape
         return found
+
+    def fits_amply(self, shape: Shape) -> bool:
+        """Whether a pass leaves room to spare; if the model is sharded, it must be sure to fit."""
+        return self._is_ample(self._measure(shape))
 
     def try_keeping_activations(self, shape: Shape) -> bool:
         """Switch checkpointing off if a pass, which fits with it, then fits with room to spare."""

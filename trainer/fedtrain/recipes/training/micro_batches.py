@@ -133,8 +133,16 @@ class MicroBatches:
         self.fit_tokens(probe, max_length, pack=pack)
         if self.tokens >= self.round_width(self._recipe.limit_length(max_length)):
             return
-        if (width := self.round_width(find_longest())) > self.tokens:
-            probe.require((1, width))
+        width = self.round_width(find_longest())
+        if width <= self.tokens:
+            return
+        probe.require((1, width))
+        if probe.is_sharded and self._recipe.optimizes_steps:
+            # The search stops early if gathered weights take most of a pass. Now that this one has
+            # run, any smaller one is safe to try.
+            for shape in reversed(self._list_shapes(max_length, pack)):
+                if self.tokens < math.prod(shape) <= width and probe.fits_amply(shape):
+                    self.tokens = math.prod(shape)
 
     def try_keeping_activations(
         self, probe: MemoryProbe, max_length: int, *, rows: int, pack: bool, longest: int
