@@ -1,9 +1,12 @@
 """Defaults that decide how long a round takes, which `fedtrain plan` needs to know too."""
 
-__all__ = ["AGGREGATOR_THREADS", "PATCH_THREADS", "choose_checkpoint_interval"]
+__all__ = ["AGGREGATOR_THREADS", "HEAD_START_SHARE", "PATCH_THREADS", "choose_checkpoint_interval"]
 
 AGGREGATOR_THREADS, PATCH_THREADS = 8, 4
 """The most threads of an aggregator's pod, and of a site that applies a patch."""
+
+HEAD_START_SHARE = 1 / 3
+"""The most of `duration` that a recipe trains before the round's global model arrives."""
 
 _SHORTEST_SECONDS = 600.0
 _TRAINING_PER_SAVING = 50

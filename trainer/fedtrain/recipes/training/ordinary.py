@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch.nn.parallel import DistributedDataParallel
 
+from fedtrain.contract import HEAD_START_SHARE
 from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.round import (
     Round,
@@ -28,8 +29,6 @@ MAX_GRADIENT_NORM = 1.0
 """A step's gradient is clipped to this L2 norm, before a strategy such as FedProx adds its term."""
 LOGGED_STEPS = 10
 """The number of steps that a line of the log covers."""
-HEAD_START_SHARE = 1 / 3
-"""The most of a round's `duration` that is trained before its global model arrives."""
 
 
 @dataclass(slots=True, kw_only=True)
