@@ -10674,7 +10674,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -10788,7 +10789,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -10906,7 +10908,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -11019,7 +11022,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -11154,7 +11158,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -11268,7 +11273,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -11396,7 +11402,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -11584,7 +11591,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -11796,7 +11804,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -11981,7 +11990,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -12098,7 +12108,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -12227,7 +12238,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing

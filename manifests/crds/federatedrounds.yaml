@@ -358,7 +358,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -472,7 +473,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -590,7 +592,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -703,7 +706,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -838,7 +842,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -952,7 +957,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -1080,7 +1086,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -1268,7 +1275,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -1480,7 +1488,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -1665,7 +1674,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -1782,7 +1792,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -1911,7 +1922,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing

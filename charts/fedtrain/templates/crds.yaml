@@ -8823,7 +8823,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -8937,7 +8938,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -9055,7 +9057,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -9168,7 +9171,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -9303,7 +9307,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -9417,7 +9422,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -9545,7 +9551,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing
@@ -9733,7 +9740,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -9945,7 +9953,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -10130,7 +10139,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -10247,7 +10257,8 @@ spec:
                       description: Share of the participant in the weighted mean of the updates, n_k/n.
                     seconds:
                       type: number
-                      description: Duration of the task in seconds, as its process measured it.
+                      description: Duration of the task in seconds, as its process measured it, including
+                        a head start.
                     norm:
                       type: number
                       description: Norm of the accepted update's parameters, to three digits; missing
@@ -10376,7 +10387,8 @@ spec:
                     description: Share of the participant in the weighted mean of the updates, n_k/n.
                   seconds:
                     type: number
-                    description: Duration of the task in seconds, as its process measured it.
+                    description: Duration of the task in seconds, as its process measured it, including
+                      a head start.
                   norm:
                     type: number
                     description: Norm of the accepted update's parameters, to three digits; missing

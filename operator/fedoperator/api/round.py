@@ -88,7 +88,7 @@ class TaskStatus(StatusModel):
     """Share of the participant in the weighted mean of the updates, n_k/n."""
 
     seconds: float | None = None
-    """Duration of the task in seconds, as its process measured it."""
+    """Duration of the task in seconds, as its process measured it, including a head start."""
 
     norm: float | None = None
     """Norm of the accepted update's parameters, to three digits; missing if there are more than

@@ -80,8 +80,9 @@ def add_parser(commands: parsing.Commands) -> None:
         type=_idle_limit,
         help=(
             "if a training has `pods: Resident`, keep its script running for up to DURATION after "
-            "each task, e.g. 10m; a waiting script keeps its data loaded and holds its GPUs "
-            "(default: start new processes for each task)"
+            "each task, e.g. 10m; a waiting script keeps its data loaded and holds its GPUs, "
+            "and a recipe with `headStart` trains meanwhile (default: start new processes for "
+            "each task)"
         ),
     )
     run.add_argument(
