@@ -17,7 +17,7 @@ from fedoperator.protocol.offers import VERSION, Offer
 from fedoperator.sites.agent.runner.local_hub import Channel, LocalHub
 from fedoperator.sites.records.consent.coverage import find_blockers
 from fedoperator.sites.records.consent.recipe_text import describe_rows
-from fedtrain.contract import SITE_HUB_ENV
+from fedtrain.contract import SITE_HUB_ENV, task_id
 from fedtrain.hub.resident_client import ResidentClient
 from tests.support.api.mistakes.recipes import with_head_start
 from tests.support.releases import unpack_release
@@ -79,12 +79,15 @@ def test_sites_hear_of_a_suspension_before_the_aggregation_has_finished(suspend)
 @pytest.mark.parametrize("news", ["task", "end", "no agent"])
 def test_the_script_notices_a_task_the_end_and_the_loss_of_its_agent(tmp_path, monkeypatch, news):
     monkeypatch.setenv(SITE_HUB_ENV, "1")
-    hub, channel, task = LocalHub(threading.Event().set), Channel(), an_offer().task
+    hub, channel, first = LocalHub(threading.Event().set), Channel(), an_offer().task
     (tmp_path / "token").write_text(channel.token)
     hub.admit({"uid": channel})
-    client = ResidentClient("{}:{}".format(*hub.address), "north", "uid", tmp_path / "token")
+    address = "{}:{}".format(*hub.address)
+    client = ResidentClient(address, "north", "uid", tmp_path / "token", task_id(first))
     try:
-        hub.assign(channel, task)
+        hub.assign(channel, first)  # the process has this one already, so it is no news
+        until(lambda: channel.peers)
+        hub.assign(channel, task := replace(first, round=first.round + 1))
         until(client.has_news)
         assert client.next_task() == task
         assert not client.has_news()

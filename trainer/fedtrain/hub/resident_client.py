@@ -32,13 +32,16 @@ RESENT_REPORTS = 4
 
 
 class ResidentClient(HubClient):
-    """The connection of one rank to the hub."""
+    """The connection of one rank to the hub. `first` is the id of the task that the process was
+    started with, which the hub may send too."""
 
-    def __init__(self, address: str, participant: str, carrier: str, token_file: Path) -> None:
+    def __init__(
+        self, address: str, participant: str, carrier: str, token_file: Path, first: str = ""
+    ) -> None:
         host, _, port = address.rpartition(":")
         self._token_file = token_file
         self._tasks: queue.Queue[ParticipantTask | None] = queue.Queue()
-        self._seen: set[str] = set()
+        self._seen = {first}
         self._reports: list[Mapping[str, Any]] = []
         self._last_error = ""
         self._ended = False
@@ -116,4 +119,5 @@ def connect(root: Path, task: ParticipantTask) -> ResidentClient | None:
     token = root / "updates" / task.participant / (OPENER_HUB_FILE if has_own_hub else HUB_FILE)
     if not token.exists():
         raise TryAgain("HubUnknown", f"{token} is missing; without it the hub rejects this pod")
-    return ResidentClient(address, task.participant, os.environ.get(CARRIER_ENV, ""), token)
+    carrier = os.environ.get(CARRIER_ENV, "")
+    return ResidentClient(address, task.participant, carrier, token, task_id(task))
