@@ -68,10 +68,11 @@ def test_only_a_consent_whose_request_has_shown_it_covers_it():
 
 
 @pytest.mark.promise
+@pytest.mark.parametrize("phase", ["Aggregating", "Blocked"])  # by an aggregator that cannot start
 @pytest.mark.parametrize("suspend", [False, True])
-def test_sites_hear_of_a_suspension_before_the_aggregation_has_finished(suspend):
+def test_sites_hear_of_a_suspension_before_the_aggregation_has_finished(suspend, phase):
     training = a_training(**with_head_start(suspend=suspend))
-    aggregating = training.replace(status=training.status.replace(phase="Aggregating", round=1))
+    aggregating = training.replace(status=training.status.replace(phase=phase, round=1))
     assert Announcement.from_training(aggregating).is_idle == suspend
 
 

@@ -70,7 +70,7 @@ class Announcement:
         exposure = guarantee.find_exposure(spec, status)
         # A suspension lets an aggregation finish, which is just when sites take a head start.
         has_head_start = spec.recipe is not None and spec.recipe.head_start
-        stops_early = has_head_start and spec.suspend and status.phase == "Aggregating"
+        stops_early = has_head_start and spec.suspend and status.phase not in IDLE_PHASES
         return cls(
             uid=training.uid,
             name=training.name,
