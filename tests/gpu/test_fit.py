@@ -23,7 +23,8 @@ from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.recipes.training import recipe as recipe_module
 from fedtrain.recipes.training import runner as runner_module
 from fedtrain.recipes.training import script
-from fedtrain.recipes.training.memory import MemoryProbe, count_free_bytes
+from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.memory import MemoryProbe, _ActivationLimit, count_free_bytes
 from fedtrain.recipes.training.micro_batches import MicroBatches
 from fedtrain.recipes.training.private_passes import PrivatePasses
 from fedtrain.recipes.training.runner import ModelRunner
@@ -408,6 +409,7 @@ def test_ranks_agree_on_what_the_smaller_card_fits(site, fsdp):
     ended = site.exchange.run(text, two, processes=2, arguments=site.words, env=env)
     assert ended.code == 0, ended.log
     assert 256 <= int(re.search(r"up to (\d+) tokens", ended.log)[1]) < 2048
+    assert "activations are recomputed" in ended.log
     assert distance(site.update(two), site.update(one)) < 1e-3
 
 
@@ -452,3 +454,40 @@ def test_a_sharded_pass_grows_up_to_the_longest_record_if_gathered_weights_end_t
     batches = MicroBatches(recipe, device, None)
     batches.fit_training(probe, 2048, rows=4, pack=True, find_longest=lambda: 1000)
     assert batches.tokens == 512
+
+
+@for_release
+def test_a_rank_with_many_short_records_makes_no_larger_pass_than_was_tried(tmp_path):
+    a_model().save_pretrained(tmp_path)
+    a_tokenizer().save_pretrained(tmp_path)
+    tuning = read_tuning("SFT", {"batchSize": 2}, lora=False)
+    recipe = SFT(tmp_path, parse_arguments("SFT", []), tuning, rank=None, bf16=False)
+    runner = ModelRunner(recipe, micro_batch_size=4)
+    # Equal shares of tokens can give a rank more than its share of a step's records.
+    records = [recipe.make_up(length) for length in (30, 4, 4, 4, 4)]
+    runner.fit_training(records, tuning, has_moments=False)
+    for training, rows in ((True, [2, 2, 1]), (False, [4, 1])):
+        parts = runner.split(pad_records(records), training=training)
+        assert [len(part["input_ids"]) for part in parts] == rows
+
+
+@for_release
+def test_a_trial_whose_activations_exceed_the_limit_runs_to_its_end_without_keeping_them():
+    device, weight = (
+        torch.device("cuda", 0),
+        torch.ones(256, 1024, device="cuda", requires_grad=True),
+    )
+
+    def measure_peak(room):
+        before = torch.cuda.memory_allocated()
+        torch.cuda.reset_peak_memory_stats()
+        limit, states = _ActivationLimit(device, before + room), weight
+        with torch.autograd.graph.saved_tensors_hooks(limit.save, limit.load):
+            for _ in range(40):  # each saves 1 MiB
+                states = states.sin()
+            torch.autograd.grad(states.sum(), weight)
+        return limit.is_exceeded, (torch.cuda.max_memory_allocated() - before) / MIB
+
+    (is_free_exceeded, free), (is_exceeded, limited) = map(measure_peak, (100 * MIB, 10 * MIB))
+    assert (is_free_exceeded, is_exceeded) == (False, True)
+    assert limited < 16 < 40 < free

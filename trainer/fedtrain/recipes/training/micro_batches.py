@@ -42,15 +42,20 @@ class MicroBatches:
         # A head on stored features reads no tokens, and takes hardly any memory.
         self.needs_fitting = device.type == "cuda" and "features" not in recipe.make_up(2)
         self.is_measured = False
+        self._tried_rows: int | None = None
         self._rounds_widths = self.needs_fitting and not _has_long_rope(recipe.model)
 
-    def split(self, batch: Batch, *, pack: bool = False) -> list[Batch]:
+    def split(self, batch: Batch, *, pack: bool = False, training: bool = False) -> list[Batch]:
         if pack:
             rows = pack_batch(batch, size=self.size, tokens=self._recipe.limit_length(self.tokens))
             return [self.widen(row) for row in rows]
+        size = self.size
+        if training and self._recipe.optimizes_steps:
+            # With an equal share of the tokens, a rank may have more records than were tried.
+            size = self._tried_rows or size
         parts = split_batch(
             batch,
-            size=self.size,
+            size=size,
             tokens=self.tokens,
             waste=_PADDING_PER_PASS[self._device.type],
             widths=self.round_width,
@@ -128,7 +133,8 @@ class MicroBatches:
             ContractError: That pass does not fit (OutOfMemory).
         """
         if self.size is not None and not pack:
-            probe.require((min(self.size, rows), self.round_width(find_longest())))
+            self._tried_rows = min(self.size, rows)
+            probe.require((self._tried_rows, self.round_width(find_longest())))
             return
         self.fit_tokens(probe, max_length, pack=pack)
         if self.tokens >= self.round_width(self._recipe.limit_length(max_length)):

@@ -93,7 +93,7 @@ class ModelRunner:
 
     def split(self, batch: Batch, *, training: bool) -> list[Batch]:
         """This rank's micro-batches, then fillers without targets; collective if sharded."""
-        parts = self.micro_batches.split(batch, pack=training and self.packing)
+        parts = self.micro_batches.split(batch, pack=training and self.packing, training=training)
         # A rank without records must still take part in the reduction of the gradients.
         passes = max(len(parts), int(training))
         if self.is_sharded:  # every pass gathers the weights, so all ranks must make equally many
