@@ -5,4 +5,5 @@ import sys
 
 def log(line: str) -> None:
     """Write one line to standard error, with the prefix "fedtrain: "."""
-    print(f"fedtrain: {line}", file=sys.stderr, flush=True)
+    # An unbuffered stream would write `end` separately, and another process could come between.
+    print(f"fedtrain: {line}\n", end="", file=sys.stderr, flush=True)
