@@ -69,7 +69,7 @@ def test_a_close_fit_is_offered_if_any_other_needs_more_gpus(plan: Planner) -> N
 def test_activations_are_kept_on_the_cards_that_have_room_for_them(plan: Planner) -> None:
     cards = plan.list_groups(**LORA)[0]["cards"]
     assert [card["activations"] for card in cards] == ["recomputed", "kept", "kept", "kept"]
-    assert "activations are kept from 40 GB on" in plan.run(**LORA)[1]
+    assert "activations are kept with 40 GB, 48 GB, 80 GB" in plan.run(**LORA)[1]
     assert plan.judge("12GB", **LORA)["activations"] is None
 
 
@@ -94,6 +94,9 @@ def test_a_head_start_takes_another_copy_of_the_shard(plan: Planner) -> None:
     assert more - plan.count(recipe=recipe, **given) == pytest.approx(
         4 * 8.03e9 / 8 / GIB, rel=0.01
     )
+    card = f"{more + 1.9:.2f}GiB"
+    remedies = plan.judge(card, recipe=recipe | {"headStart": True}, **given)["remedies"]
+    assert any("remove recipe.headStart" in changes for changes in remedies)
 
 
 def test_the_layers_below_the_adapter_keep_no_activations(plan: Planner) -> None:

@@ -33,7 +33,6 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
     assert recipe is not None
     micro_batch = (party.recipe and party.recipe.micro_batch_size) or recipe.micro_batch_size
     rank = (party.adapter_rank or spec.adapters.rank or _DEFAULT_RANK) if spec.adapters else None
-    strategy_copies = bool(strategy.to_task().get("mu")) + strategy.info.control_variates
     return Setup(
         has_head=recipe.name == "SFT",
         trains=not spec.only_evaluates and party.name in spec.by_name,
@@ -51,7 +50,8 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
         keeps_activations=bool(recipe.keep_activations),
         frozen=bool(recipe.freeze_base),
         private=spec.budget is not None,
-        copies=strategy_copies + bool(recipe.head_start),
+        copies=bool(strategy.to_task().get("mu")) + strategy.info.control_variates,
+        head_start=bool(recipe.head_start),
     )
 
 
@@ -126,6 +126,8 @@ def _list_changes(model: ModelShape, setup: Setup) -> Iterator[list[Change]]:
         yield [Change("remove recipe.microBatchSize", {"micro_batch": None})]
     if setup.keeps_activations:
         yield [Change("remove recipe.keepActivations", {"keeps_activations": False})]
+    if setup.head_start:
+        yield [Change("remove recipe.headStart", {"head_start": False})]
     if setup.gpus > 1 and not setup.fsdp:
         yield [Change("set recipe.fsdp: true", {"fsdp": True})]
     if setup.rank is None and setup.trains:

@@ -32,7 +32,7 @@ class Setup:
         top_layers: how many blocks have an adapter, if not all.
         micro_batch: None if the recipe chooses it, which it can lower to one record.
         packing, recomputes, keeps_activations: whether the manifest forces these.
-        copies: further copies of the trained weights, for the strategy or a head start.
+        copies: further copies of the trained weights that the strategy keeps.
     """
 
     has_head: bool
@@ -52,6 +52,7 @@ class Setup:
     frozen: bool
     private: bool
     copies: int
+    head_start: bool
 
     @property
     def shards(self) -> int:
@@ -188,7 +189,7 @@ class _Step:
         # AdamW has two moments. A private step adds the sum of the clipped gradients and a copy of
         # the weights, and DDP adds its buckets.
         extra = 2 if setup.private else int(setup.gpus > 1 and not self.is_sharded)
-        return self.gradients * (2 + extra + setup.copies)
+        return self.gradients * (2 + extra + setup.copies + setup.head_start)
 
     def train(self) -> float:
         """The peak of a step, without the weights."""

@@ -167,7 +167,8 @@ class MicroBatches:
 
     def describe(self, *, pack: bool = False) -> str:
         if self.size is not None and not pack:
-            return f"a micro-batch has up to {self.size} records, as recipe.microBatchSize says"
+            records = "one record" if self.size == 1 else f"up to {self.size} padded records"
+            return f"a micro-batch has {records}, as recipe.microBatchSize says"
         if self.tokens == 1:
             return "a micro-batch has one record, because GPU memory is tight"
         return f"a micro-batch has up to {self.tokens} tokens, or one longer record"

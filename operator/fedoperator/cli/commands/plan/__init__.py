@@ -312,16 +312,17 @@ def _format_sizes(training: Training, needs: Forecast, disk: float) -> Iterator[
     assert needs.memory is not None
     cores = round_time.count_aggregator_cores(spec)
     seconds = round_time.time_aggregation(spec, needs, disk)
+    pods = f" in {spec.aggregation.shards} shards" if spec.aggregation.shards > 1 else ""
     yield (
         f"aggregator  {format_bytes(needs.memory)} of memory, {_format_estimate(seconds)} per "
-        f"round with {cores:g} core{'s' * (cores != 1)} and a volume of {disk / 1e9:.3g} GB/s"
+        f"round with {cores:g} core{'s' * (cores != 1)}{pods} and a volume of {disk / 1e9:.3g} GB/s"
     )
     best = round_time.choose_aggregator(spec, needs, disk)
     if best.saved > _NOTICEABLE_SECONDS:
         is_split = max(best.shards, spec.aggregation.shards) > 1
         split = f" and aggregation.shards: {best.shards}" if is_split else ""
         yield (
-            f"            to shorten that by {_format_estimate(best.saved)}, set "
+            f"            to shorten a round by {_format_estimate(best.saved)}, set "
             f"aggregation.resources.requests.cpu: {best.cores}{split}"
         )
 

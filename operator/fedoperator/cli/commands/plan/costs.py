@@ -96,14 +96,15 @@ def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
     for name, seconds in time.idle.items():
         yield f"{_INDENT}  {name}: {format_seconds(seconds)}"
     if time.head_start:
-        yield f"{_INDENT}  less the head start: {format_seconds(time.head_start)}"
+        overlap = format_seconds(time.head_start)
+        yield f"{_INDENT}  less the head start, between encode and load: {overlap}"
     if time.checkpoint:
         count = pluralize(time.checkpoints, "checkpoint")
         every = format_seconds(choose_checkpoint_interval(time.checkpoint))
         yield f"{_INDENT}  {count}: {format_seconds(saving)} (one every {every}, and on preemption)"
     if time.needed is None:
         yield f"{_INDENT}no round of up to a day reaches {round_time.GOAL:.0%}"
-    else:
+    elif time.share < round_time.GOAL:
         yield f"{_INDENT}{round_time.GOAL:.0%} needs rounds of {time.needed / 60:.0f} min"
     if lacks_line:
         yield f"{_INDENT}not counted: the sites' transfers; pass --line"

@@ -131,7 +131,7 @@ def _format_group(plan: GpuPlan) -> Iterator[str]:
         yield f"{who}: cannot tell; {plan.unknown}"
         return
     need, overhead = (plan.tensors + plan.overhead) / GIB, plan.overhead / GIB
-    yield f"{who}: about {need:.1f} GiB per GPU, including {overhead:g} GiB for CUDA"
+    yield f"{who}: at least {need:.1f} GiB per GPU, including {overhead:g} GiB for CUDA"
     yield "  " + ", ".join(f"{_format_card(card)}: {card.verdict}" for card in plan.cards)
     yield from _format_activations(plan.cards)
     if tight := [card for card in plan.cards if card.verdict != "fits"]:
@@ -146,9 +146,10 @@ def _format_activations(cards: Sequence[Card]) -> Iterator[str]:
     kept = [card for card in cards if card.activations == "kept"]
     recomputed = [card for card in cards if card.activations == "recomputed"]
     if kept and recomputed:
-        yield f"  activations are kept from {_format_card(kept[0])} on, and recomputed below that"
+        sizes = ", ".join(map(_format_card, kept))
+        yield f"  activations are kept with {sizes}, and recomputed on the smaller cards"
     elif kept:
-        yield "  activations are kept, which takes more memory and makes steps faster"
+        yield "  activations are kept, which uses the spare memory to make steps faster"
     elif recomputed:
         yield "  activations are recomputed, which saves memory and makes steps slower"
 
