@@ -55,9 +55,12 @@ def parse(line):
 def test_every_released_command_and_flag_still_exists(tmp_path):
     today = list_flags()
     for commit in releases.list_releases():
-        released = list_flags(PYTHONPATH=releases.unpack_release(commit, tmp_path / commit))
+        paths = releases.unpack_release(commit, tmp_path / commit)
+        locate = [sys.executable, "-c", "import fedoperator; print(fedoperator.__file__)"]
+        found = subprocess.check_output(locate, env=os.environ | {"PYTHONPATH": paths}, text=True)
+        assert found.startswith(str(tmp_path / commit))  # it is really the old code
+        released = list_flags(PYTHONPATH=paths)
         assert "fedtrain run --out VALUE" in released
-        assert "fedtrain export --round VALUE" in today - released  # it is really the old code
         assert released - today == set(), commit
 
 
