@@ -282,4 +282,7 @@ def test_a_released_checkpoint_resumes_and_a_rollback_gives_the_same_update(
     first, digest = run_script(federation, 2)
     assert first == 2
     run_script(federation, 3, STOP="")
-    assert run_script(federation, 4, **released) == (0, digest)
+    resumed_at = (
+        2 if commit in list_releases(since=6) else 0
+    )  # older versions start the round again
+    assert run_script(federation, 4, **released) == (resumed_at, digest)
