@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -9,6 +10,8 @@ import torch
 from torch.nn.parallel import DistributedDataParallel
 
 from fedtrain.contract import HEAD_START_SHARE
+from fedtrain.errors import DataError
+from fedtrain.models.sharding import to_local
 from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.round import (
     Round,
@@ -29,24 +32,32 @@ MAX_GRADIENT_NORM = 1.0
 """A step's gradient is clipped to this L2 norm, before a strategy such as FedProx adds its term."""
 LOGGED_STEPS = 10
 """The number of steps that a line of the log covers."""
+MOST_SKIPPED = 3
+"""So many steps in a row without a finite gradient are no glitch, and fail the task."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Progress:
-    """A round's totals so far, for checkpoints. pass_tokens: the most tokens in a micro-batch."""
+    """A round's totals so far, for checkpoints.
+
+    pass_tokens: the most tokens in a micro-batch. skipped: those of `steps` that changed nothing,
+    and count towards neither `tokens` nor `losses`.
+    """
 
     pass_tokens: int
     steps: int = 0
+    skipped: int = 0
     tokens: int = 0
     losses: float = 0.0
 
     def state_dict(self) -> dict[str, Any]:
         totals = {"steps": self.steps, "tokens": self.tokens, "losses": self.losses}
-        return totals | {"pass": self.pass_tokens}
+        return totals | {"pass": self.pass_tokens, "skipped": self.skipped}
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         self.steps, self.tokens, self.losses = saved["steps"], saved["tokens"], saved["losses"]
         self.pass_tokens = saved.get("pass", self.pass_tokens)
+        self.skipped = saved.get("skipped", 0)
 
 
 class OrdinaryLoop:
@@ -55,10 +66,17 @@ class OrdinaryLoop:
     Args:
         head_start: Whether to begin each next round before its task arrives, where that is
             possible; see `fedtrain.participant.head_start`.
+        warn: Tells the owner of the data; by default, a warning goes to the log.
     """
 
-    def __init__(self, runner: ModelRunner, *, head_start: bool = False) -> None:
-        self._runner, self._recipe = runner, runner.recipe
+    def __init__(
+        self,
+        runner: ModelRunner,
+        *,
+        head_start: bool = False,
+        warn: Callable[[str], None] | None = None,
+    ) -> None:
+        self._runner, self._recipe, self._warn = runner, runner.recipe, warn or runner.log
         self._recipe.may_mix_rows = True
         self._wants_head_start = head_start
         self._fitted_tokens: int | None = None
@@ -71,7 +89,9 @@ class OrdinaryLoop:
         goes_ahead = ahead is not None and tuning.seconds is not None and ahead.may_follow()
         progress, clock = self._resume(rnd, records, tuning, ahead)
         own, batches = self._draw_batches(rnd, records, tuning, done=progress.steps)
+        part = "fine-tuning" if rnd.final else f"round {rnd.number}"
         recent: list[float] = []
+        in_a_row = 0
         self._model.train()
         clock.start()
         for batch in batches:
@@ -79,6 +99,15 @@ class OrdinaryLoop:
                 break
             scale = _scale_rate(rnd, tuning, progress.steps, len(batches), clock.seconds)
             loss, tokens = self._advance(batch, tuning.learning_rate * scale, progress, clock)
+            if loss is None:
+                in_a_row += 1
+                runner.log(f"{part}, step {progress.steps}: skipped, as its gradient is not finite")
+                if in_a_row == MOST_SKIPPED:
+                    raise _not_finite_error(f"{MOST_SKIPPED} steps in a row")
+                # No checkpoint follows, so a retry can take this step again.
+                rnd.alive()
+                continue
+            in_a_row = 0
             left = None if clock.limit is None else max(0.0, clock.limit - clock.seconds)
             total = len(batches) if left is None else None
             tracker.report(progress.steps, total, loss=loss, tokens=tokens, seconds_left=left)
@@ -87,15 +116,20 @@ class OrdinaryLoop:
             if progress.steps % LOGGED_STEPS == 0:
                 time = f", {clock.seconds:.0f} of {clock.limit} s"
                 share = f" of {len(batches)}" if clock.limit is None else time
-                part = "fine-tuning" if rnd.final else f"round {rnd.number}"
                 mean = sum(recent) / len(recent)
                 runner.log(f"{part}, step {progress.steps}{share}: loss {mean:.4f}")
                 recent.clear()
+        taken = progress.steps - progress.skipped
+        if not taken:
+            raise _not_finite_error(f"each step of {part}")
+        if progress.skipped:
+            share = f"{progress.skipped} of {progress.steps} steps"
+            self._warn(f"{part} skipped {share}, because the gradient was not finite")
         if tuning.seconds is not None and runner.ranks.rank == 0:
             order.save_slice(rnd, replace(own, count=progress.steps * tuning.batch_size))
         samples = progress.tokens if rnd.unit == "Tokens" else len(records)
-        metrics = {"loss": progress.losses / progress.steps}
-        rnd.submit(samples=samples, steps=progress.steps, metrics=metrics)
+        metrics = {"loss": progress.losses / taken}
+        rnd.submit(samples=samples, steps=taken, metrics=metrics)
         if ahead is not None and goes_ahead and rnd.number < tuning.rounds:
             self._take_head_start(rnd, records, tuning, ahead)
 
@@ -117,8 +151,9 @@ class OrdinaryLoop:
             for batch in batches:
                 rnd.alive()  # The task is over, so only the hang detection hears of these steps.
                 scale = _scale_rate(following, tuning, progress.steps, len(batches), clock.seconds)
-                self._advance(batch, tuning.learning_rate * scale, progress, clock)
-                if clock.is_over or ahead.is_interrupted():
+                loss, _ = self._advance(batch, tuning.learning_rate * scale, progress, clock)
+                # Only a task can fail, so the next round finds out whether a bad gradient lasts.
+                if loss is None or clock.is_over or ahead.is_interrupted():
                     break
         runner.log(f"the head start ended after step {progress.steps}, {clock.seconds:.1f} s")
 
@@ -167,14 +202,17 @@ class OrdinaryLoop:
 
     def _advance(
         self, batch: Batch, rate: float, progress: _Progress, clock: TimeLimit
-    ) -> tuple[float, int]:
-        """Take a step with the learning rate `rate` and count it; return its loss and tokens."""
+    ) -> tuple[float | None, int]:
+        """Take a step with the learning rate `rate`, count it, and return as `_take_step` does."""
         set_learning_rate(self.optimizer, rate)
         loss, tokens = self._take_step(batch)
         clock.update()
         progress.steps += 1
-        progress.tokens += tokens
-        progress.losses += loss
+        if loss is None:
+            progress.skipped += 1
+        else:
+            progress.tokens += tokens
+            progress.losses += loss
         return loss, tokens
 
     @functools.cached_property
@@ -187,8 +225,11 @@ class OrdinaryLoop:
         wrapped.broadcast_buffers = False  # they may follow the width of a rank's own batch
         return wrapped
 
-    def _take_step(self, batch: Batch) -> tuple[float, int]:
-        """Train on this rank's share of a step; return the loss and the tokens of all ranks."""
+    def _take_step(self, batch: Batch) -> tuple[float | None, int]:
+        """Train on this rank's share of a step; return the loss and the tokens of all ranks.
+
+        If any rank's gradient is not finite, all leave the model as it is, and the loss is None.
+        """
         runner, model = self._runner, self._model
         targets, tokens = runner.sum_ranks(
             int(self._recipe.count_targets(batch).sum()), int(batch["attention_mask"].sum())
@@ -204,16 +245,22 @@ class OrdinaryLoop:
             defers = runner.is_replicated and part is not parts[-1]
             with model.no_sync() if defers else contextlib.nullcontext():
                 own += self._backpropagate(part, divisor)
-        torch.nn.utils.clip_grad_norm_(model.parameters(), MAX_GRADIENT_NORM)
-        self.optimizer.step()
+        norm = torch.nn.utils.clip_grad_norm_(model.parameters(), MAX_GRADIENT_NORM)
+        total, spoiled = runner.sum_ranks(own.item(), not to_local(norm).isfinite().item())
+        if not spoiled:
+            self.optimizer.step()
         self.optimizer.zero_grad()
-        (total,) = runner.sum_ranks(own.item())
-        return total / runner.ranks.world, tokens
+        return None if spoiled else total / runner.ranks.world, tokens
 
     def _backpropagate(self, part: Batch, divisor: float) -> torch.Tensor:
         loss = self._runner.sum_losses(self._model, part) / divisor
         torch.autograd.backward(loss)
         return loss.detach()
+
+
+def _not_finite_error(steps: str) -> DataError:
+    remedy = "lower recipe.learningRate, or if other participants train well, check this one's GPUs"
+    return DataError("NotFinite", f"the gradient of {steps} was not finite; {remedy}")
 
 
 def _scale_rate(rnd: Round, tuning: Tuning, step: int, steps: int, seconds: float) -> float:

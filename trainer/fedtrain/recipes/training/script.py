@@ -96,10 +96,10 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
     )
     files = prepare_files(recipe)
     private = None if task is None or task.budget is None else PrivateLoop(runner, task)
-    loop = private or OrdinaryLoop(runner, head_start=args.head_start)
+    warn = functools.cache(functools.partial(_warn_owner, task))  # each warning only once
+    loop = private or OrdinaryLoop(runner, head_start=args.head_start, warn=warn)
     # A local-only task must hold out and skip the same records as the private training does.
     reads_privately = private is not None or runs_local_only()
-    warn = functools.cache(functools.partial(_warn_owner, task))  # each warning only once
 
     def build_options(*, training: bool) -> DataOptions:
         return DataOptions(
