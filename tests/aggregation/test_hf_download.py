@@ -1,5 +1,6 @@
 """The process of the fetch Job, with the variables of its pod and a mirror on this machine."""
 
+import errno
 import os
 import ssl
 import subprocess
@@ -7,10 +8,12 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from fedtrain import contract, launch
+from fedtrain.aggregation.storage import hf_download
 from fedtrain.contract import Exit, Message, Role
 from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import EARLY_DIGEST, MODEL, NEW, OLD, SPEECH, TOKEN, VARIANT, Mirror
@@ -211,3 +214,23 @@ def test_a_script_sees_only_those_files_of_an_own_copy_that_a_fetch_would_get(tm
     environment[contract.BASE_NAME_ENV] = "org/tiny"
     with launch.hide_other_files(environment, wanted):
         assert compute_digest(Path(environment[contract.BASE_ENV])) == wanted
+
+
+def test_without_hard_links_the_files_leave_the_cache_so_that_none_exists_twice(
+    tmp_path, monkeypatch
+):
+    def refuse(*_):
+        raise OSError(errno.EOPNOTSUPP, "as on an SMB share")
+
+    blobs, snapshot, folder = tmp_path / "blobs", tmp_path / OLD, tmp_path / "hub"
+    blobs.mkdir()
+    snapshot.mkdir()
+    contents = {"a.safetensors": "one", "b.safetensors": "two", "same.safetensors": "one"}
+    for name, content in contents.items():  # The cache stores equal files once.
+        (blobs / content).write_text(content)
+        (snapshot / name).symlink_to(blobs / content)
+    monkeypatch.setattr(os, "link", refuse)
+    task = SimpleNamespace(hub="org/tiny", digest=None)
+    hf_download._publish(task, snapshot, dict.fromkeys(contents, "0" * 64), folder)
+    assert {file.name: file.read_text() for file in folder.glob("[!.]*")} == contents
+    assert list(blobs.iterdir()) == []

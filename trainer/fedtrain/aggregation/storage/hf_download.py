@@ -96,18 +96,25 @@ def _publish(task: FetchTask, snapshot: Path, files: Mapping[str, str], folder: 
     if any(map(contract.is_later_base_file, files)):
         receipt["has_later_files"] = True
     with publication.Publication(folder, RECEIPT) as new:
-        for name in files:
-            _store_file(snapshot / name, new.path / name)
+        # The cache stores equal files once, so a later one may find its source moved.
+        sources = {name: (snapshot / name).resolve() for name in files}
+        stored: dict[Path, Path] = {}
+        for name, source in sources.items():
+            _store_file(source, new.path / name, stored.get(source))
+            stored[source] = new.path / name
         return new.commit(json.dumps(receipt))
 
 
-def _store_file(source: Path, target: Path) -> None:
-    """Put a file of the cache at `target`, and flush it to the disk."""
+def _store_file(source: Path, target: Path, twin: Path | None) -> None:
+    """Put a file of the cache at `target`, and flush it. `twin` is where it was put before."""
     publication.make_folder(target.parent)
     try:
-        os.link(source.resolve(), target)
-    except OSError:  # not every file system has hard links
-        shutil.copyfile(source, target)
+        os.link(twin or source, target)
+    except OSError:  # Not every file system has hard links, and copies would double the model.
+        if twin is None:
+            source.replace(target)
+        else:
+            shutil.copyfile(twin, target)
     with target.open("rb") as file:
         publication.sync(file)
         publication.sync_folder(target.parent)
