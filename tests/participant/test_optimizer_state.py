@@ -284,10 +284,10 @@ def test_what_a_script_does_to_its_optimizer_between_rounds_is_not_kept(
     torch.testing.assert_close(site.began(2, 1), Site(federation).began(2, 1), rtol=0, atol=0)
 
 
-def test_a_large_state_has_a_file_for_each_tensor_and_is_restored(
+def test_large_tensors_have_a_file_each_and_the_state_is_restored(
     federation: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tensor_writer, "_SINGLE_FILE_BYTES", 0)
+    monkeypatch.setattr(tensor_writer, "_FILE_BYTES", 0)
     site = Site(federation, resident=True)
     site.train(1)
     federation.accept(1, {"north": (1, 1)})

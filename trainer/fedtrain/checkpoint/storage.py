@@ -196,7 +196,7 @@ def _save_tensors(path: Path, tensors: dict[str, Any], ranks: Ranks) -> dict[str
 
     # Rank 0 writes tensors that all ranks have; by default torch spreads DDP's buffers over ranks.
     planner = DefaultSavePlanner(dedup_save_to_lowest_rank=True)
-    with open_writer(path, tensors) as (writer, written):
+    with open_writer(path) as (writer, written):
         _call_dcp(lambda **how: save(tensors, storage_writer=writer, planner=planner, **how), ranks)
     return written
 
