@@ -72,8 +72,8 @@ spec:
                     type: string
                   image:
                     default: none
-                    description: Container image with its digest, or the word none for a site without
-                      containers.
+                    description: 'Container image with its digest, or the word none for a site without
+                      containers. Default: none.'
                     maxLength: 512
                     pattern: ^(none|.+@sha256:[0-9a-f]{64})$
                     title: image with a digest, or none
@@ -287,7 +287,7 @@ spec:
                     properties:
                       nodes:
                         default: 1
-                        description: Largest number of pods of one task.
+                        description: 'Largest number of pods of one task. Default: 1.'
                         maximum: 1024
                         minimum: 1
                         type: integer
@@ -353,7 +353,8 @@ spec:
                         type: string
                       mountPath:
                         default: /data
-                        description: Path of the data in the participant's containers.
+                        description: 'Path of the data in the participant''s containers. Default:
+                          /data.'
                         example: /data
                         maxLength: 253
                         pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
@@ -913,8 +914,8 @@ spec:
                         type: string
                       image:
                         default: none
-                        description: Container image with its digest, or the word none for a site
-                          without containers.
+                        description: 'Container image with its digest, or the word none for a site
+                          without containers. Default: none.'
                         maxLength: 512
                         pattern: ^(none|.+@sha256:[0-9a-f]{64})$
                         title: image with a digest, or none
@@ -1130,7 +1131,7 @@ spec:
                         properties:
                           nodes:
                             default: 1
-                            description: Largest number of pods of one task.
+                            description: 'Largest number of pods of one task. Default: 1.'
                             maximum: 1024
                             minimum: 1
                             type: integer
@@ -1188,7 +1189,8 @@ spec:
                             type: string
                           mountPath:
                             default: /data
-                            description: Path of the data in the participant's containers.
+                            description: 'Path of the data in the participant''s containers. Default:
+                              /data.'
                             example: /data
                             maxLength: 253
                             pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
@@ -1628,7 +1630,7 @@ spec:
                     default: {}
                   timeLimit:
                     default: 10m
-                    description: How long the script may run.
+                    description: 'How long the script may run. Default: 10m.'
                     example: 1h30m
                     maxLength: 24
                     minLength: 2
@@ -1637,7 +1639,8 @@ spec:
                     type: string
                   share:
                     default: false
-                    description: Whether to tell the coordinator that the trial has passed or failed.
+                    description: 'Whether to tell the coordinator that the trial has passed or failed.
+                      Default: false.'
                     type: boolean
                 required:
                 - id

@@ -79,7 +79,7 @@ spec:
                 type: integer
               generation:
                 default: 1
-                description: Generation of the FederatedTraining when the round began.
+                description: 'Generation of the FederatedTraining when the round began. Default: 1.'
                 type: integer
               invited:
                 description: The participants selected for this round.

@@ -95,8 +95,8 @@ spec:
                     type: string
                   used:
                     default: false
-                    description: Whether the proposed keys were registered. The invitation then never
-                      adds a key again.
+                    description: 'Whether the proposed keys were registered. The invitation then never
+                      adds a key again. Default: false.'
                     type: boolean
                   withdrawn:
                     type: boolean

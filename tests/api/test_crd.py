@@ -317,3 +317,13 @@ def test_the_definition_is_small_enough_for_client_side_apply(definition):
         text = text.replace(character, "\\u0000")
     room_for_tools = 4096  # Argo CD and Helm add labels and annotations
     assert len(text.encode()) <= 256 * 1024 - room_for_tools
+
+
+def test_a_description_names_the_default_because_kubectl_explain_does_not():
+    fields = dict(nodes(root_of(crd.training_crd())["properties"]["spec"]))
+    assert fields[".exchange.accessModes"]["description"].endswith('Default: ["ReadWriteMany"].')
+    assert fields[".quorum.minimum"]["description"].endswith("Default: 1.")
+    assert fields[".output.dtype"]["description"].endswith("Default: fp32.")
+    for path, node in fields.items():
+        if node.get("default") not in (None, {}, []):
+            assert node["description"].count("Default: ") == 1, path

@@ -80,8 +80,8 @@ spec:
                     type: string
                   image:
                     default: none
-                    description: Container image with its digest, or the word none for a site without
-                      containers.
+                    description: 'Container image with its digest, or the word none for a site without
+                      containers. Default: none.'
                     maxLength: 512
                     pattern: ^(none|.+@sha256:[0-9a-f]{64})$
                     title: image with a digest, or none
@@ -295,7 +295,7 @@ spec:
                     properties:
                       nodes:
                         default: 1
-                        description: Largest number of pods of one task.
+                        description: 'Largest number of pods of one task. Default: 1.'
                         maximum: 1024
                         minimum: 1
                         type: integer
@@ -361,7 +361,8 @@ spec:
                         type: string
                       mountPath:
                         default: /data
-                        description: Path of the data in the participant's containers.
+                        description: 'Path of the data in the participant''s containers. Default:
+                          /data.'
                         example: /data
                         maxLength: 253
                         pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
@@ -921,8 +922,8 @@ spec:
                         type: string
                       image:
                         default: none
-                        description: Container image with its digest, or the word none for a site
-                          without containers.
+                        description: 'Container image with its digest, or the word none for a site
+                          without containers. Default: none.'
                         maxLength: 512
                         pattern: ^(none|.+@sha256:[0-9a-f]{64})$
                         title: image with a digest, or none
@@ -1138,7 +1139,7 @@ spec:
                         properties:
                           nodes:
                             default: 1
-                            description: Largest number of pods of one task.
+                            description: 'Largest number of pods of one task. Default: 1.'
                             maximum: 1024
                             minimum: 1
                             type: integer
@@ -1196,7 +1197,8 @@ spec:
                             type: string
                           mountPath:
                             default: /data
-                            description: Path of the data in the participant's containers.
+                            description: 'Path of the data in the participant''s containers. Default:
+                              /data.'
                             example: /data
                             maxLength: 253
                             pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
@@ -1636,7 +1638,7 @@ spec:
                     default: {}
                   timeLimit:
                     default: 10m
-                    description: How long the script may run.
+                    description: 'How long the script may run. Default: 10m.'
                     example: 1h30m
                     maxLength: 24
                     minLength: 2
@@ -1645,7 +1647,8 @@ spec:
                     type: string
                   share:
                     default: false
-                    description: Whether to tell the coordinator that the trial has passed or failed.
+                    description: 'Whether to tell the coordinator that the trial has passed or failed.
+                      Default: false.'
                     type: boolean
                 required:
                 - id
@@ -2967,7 +2970,7 @@ spec:
                       mode:
                         default: Preferred
                         description: 'Required: the pods wait for nearby nodes. Preferred: they also
-                          start on distant ones.'
+                          start on distant ones. Default: Preferred.'
                         enum:
                         - Required
                         - Preferred
@@ -2976,7 +2979,7 @@ spec:
                         default: Scheduler
                         description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
                           scheduling, which needs scheduling.queueName and a ResourceFlavor whose
-                          topology has the node label as a level.'
+                          topology has the node label as a level. Default: Scheduler.'
                         enum:
                         - Scheduler
                         - Queue
@@ -3042,8 +3045,9 @@ spec:
                             whole volume is mounted.'
                         readOnly:
                           default: true
-                          description: Whether the mount is read-only. Use false for a claim that
-                            the trainer writes to; an emptyDir can always be written to.
+                          description: 'Whether the mount is read-only. Use false for a claim that
+                            the trainer writes to; an emptyDir can always be written to. Default:
+                            true.'
                           type: boolean
                         persistentVolumeClaim:
                           description: A PersistentVolumeClaim in the namespace of the training.
@@ -3093,7 +3097,7 @@ spec:
                             medium:
                               default: ''
                               description: 'Storage medium. Memory: a tmpfs, whose files count as
-                                the container''s memory.'
+                                the container''s memory. Default: "".'
                               enum:
                               - ''
                               - Memory
@@ -3458,7 +3462,8 @@ spec:
                       `pods: Resident`, and at a site `--resident`.'
                   batchSize:
                     default: 8
-                    description: Records in one optimizer step, over all processes of a participant.
+                    description: 'Records in one optimizer step, over all processes of a participant.
+                      Default: 8.'
                     maximum: 65536
                     minimum: 1
                     title: number of records
@@ -3480,8 +3485,8 @@ spec:
                     minimum: 0
                   schedule:
                     default: Constant
-                    description: How the learning rate falls after the warm-up, over all of spec.rounds.
-                      If you change spec.rounds, later rounds follow the new schedule.
+                    description: 'How the learning rate falls after the warm-up, over all of spec.rounds.
+                      If you change spec.rounds, later rounds follow the new schedule. Default: Constant.'
                     enum:
                     - Constant
                     - Linear
@@ -3489,15 +3494,15 @@ spec:
                     type: string
                   warmup:
                     default: 0.0
-                    description: Fraction of the steps (or time) of all rounds in which the learning
-                      rate warms up.
+                    description: 'Fraction of the steps (or time) of all rounds in which the learning
+                      rate warms up. Default: 0.0.'
                     maximum: 1
                     minimum: 0
                     type: number
                   maxLength:
                     default: 1024
-                    description: Number of tokens at which a record is truncated. SFT cuts a plain
-                      text into windows of this length.
+                    description: 'Number of tokens at which a record is truncated. SFT cuts a plain
+                      text into windows of this length. Default: 1024.'
                     maximum: 1048576
                     minimum: 2
                     title: number of tokens
@@ -3530,9 +3535,9 @@ spec:
                       or device does not allow it, the log says so and the gradients stay exact.
                   gradientCheckpointing:
                     default: false
-                    description: Whether to always save memory by computing activations twice. Otherwise
+                    description: 'Whether to always save memory by computing activations twice. Otherwise
                       a GPU does that only if they would not fit with a margin, or with privacy.budget,
-                      and a CPU never does.
+                      and a CPU never does. Default: false.'
                     type: boolean
                   keepActivations:
                     type: boolean
@@ -3541,16 +3546,16 @@ spec:
                       memory.
                   packing:
                     default: false
-                    description: Whether to always join the records of a step instead of padding them.
-                      Otherwise only a GPU does that, if the model allows it and neither microBatchSize
+                    description: 'Whether to always join the records of a step instead of padding
+                      them. Otherwise only a GPU does that, if the model allows it and neither microBatchSize
                       nor privacy.budget is set. Records do not see each other, and batchSize still
-                      counts records.
+                      counts records. Default: false.'
                     type: boolean
                   fsdp:
                     default: false
-                    description: Whether a participant's processes shard the model, its gradients
-                      and the optimizer's state with FSDP2. Otherwise each process has a copy (DDP),
-                      which is faster if it fits.
+                    description: 'Whether a participant''s processes shard the model, its gradients
+                      and the optimizer''s state with FSDP2. Otherwise each process has a copy (DDP),
+                      which is faster if it fits. Default: false.'
                     type: boolean
                   quantization:
                     type: string
@@ -4044,7 +4049,7 @@ spec:
                             mode:
                               default: Preferred
                               description: 'Required: the pods wait for nearby nodes. Preferred: they
-                                also start on distant ones.'
+                                also start on distant ones. Default: Preferred.'
                               enum:
                               - Required
                               - Preferred
@@ -4053,7 +4058,7 @@ spec:
                               default: Scheduler
                               description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
                                 scheduling, which needs scheduling.queueName and a ResourceFlavor
-                                whose topology has the node label as a level.'
+                                whose topology has the node label as a level. Default: Scheduler.'
                               enum:
                               - Scheduler
                               - Queue
@@ -4120,8 +4125,9 @@ spec:
                                   the whole volume is mounted.'
                               readOnly:
                                 default: true
-                                description: Whether the mount is read-only. Use false for a claim
+                                description: 'Whether the mount is read-only. Use false for a claim
                                   that the trainer writes to; an emptyDir can always be written to.
+                                  Default: true.'
                                 type: boolean
                               persistentVolumeClaim:
                                 description: A PersistentVolumeClaim in the namespace of the training.
@@ -4171,7 +4177,7 @@ spec:
                                   medium:
                                     default: ''
                                     description: 'Storage medium. Memory: a tmpfs, whose files count
-                                      as the container''s memory.'
+                                      as the container''s memory. Default: "".'
                                     enum:
                                     - ''
                                     - Memory
@@ -4444,7 +4450,8 @@ spec:
                           type: string
                         mountPath:
                           default: /data
-                          description: Path of the data in the participant's containers.
+                          description: 'Path of the data in the participant''s containers. Default:
+                            /data.'
                           example: /data
                           maxLength: 253
                           pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
@@ -4586,8 +4593,8 @@ spec:
                   accessModes:
                     default:
                     - ReadWriteMany
-                    description: Access modes of the claim to create. ReadWriteOnce works with any
-                      class, but keeps all pods on one node.
+                    description: 'Access modes of the claim to create. ReadWriteOnce works with any
+                      class, but keeps all pods on one node. Default: ["ReadWriteMany"].'
                     items:
                       enum:
                       - ReadWriteOnce
@@ -4658,7 +4665,7 @@ spec:
                     default: Mean
                     description: 'Which value counts: the total in status.metrics (Mean), or that
                       of the worst or best evaluator. The total is over all records if it comes from
-                      counts, else a mean over participants.'
+                      counts, else a mean over participants. Default: Mean.'
                     enum:
                     - Mean
                     - Worst
@@ -4784,7 +4791,7 @@ spec:
                       Nesterov momentum (Douillard et al. 2023). Robust against malicious participants:
                       Median, TrimmedMean (Yin et al. 2018), Krum, MultiKrum (Blanchard et al. 2017),
                       Bulyan (El Mhamdi et al. 2018), GeometricMedian (Pillutla et al. 2022) and CenteredClipping
-                      (Karimireddy et al. 2021). Custom: your own class.'
+                      (Karimireddy et al. 2021). Custom: your own class. Default: FedAvg.'
                     enum:
                     - FedAvg
                     - FedProx
@@ -5069,21 +5076,22 @@ spec:
                 properties:
                   fraction:
                     default: 1.0
-                    description: Share of the participants that a round invites, rounded up.
+                    description: 'Share of the participants that a round invites, rounded up. Default:
+                      1.0.'
                     exclusiveMinimum: true
                     maximum: 1
                     type: number
                     minimum: 0
                   minimum:
                     default: 1
-                    description: Smallest number of invited participants, even if `fraction` gives
-                      a smaller number.
+                    description: 'Smallest number of invited participants, even if `fraction` gives
+                      a smaller number. Default: 1.'
                     maximum: 1000
                     minimum: 1
                     type: integer
                   seed:
                     default: 0
-                    description: Seed of the random selection of participants.
+                    description: 'Seed of the random selection of participants. Default: 0.'
                     maximum: 9007199254740991
                     minimum: -9007199254740991
                     type: integer
@@ -5095,7 +5103,8 @@ spec:
                 properties:
                   minimum:
                     default: 1
-                    description: Number of updates that a round needs to produce a global model.
+                    description: 'Number of updates that a round needs to produce a global model.
+                      Default: 1.'
                     maximum: 1000
                     minimum: 1
                     type: integer
@@ -5112,7 +5121,8 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Fail: the training fails.'
+                      many new participants as the quorum lacks. Fail: the training fails. Default:
+                      Retry.'
                     enum:
                     - Retry
                     - Fail
@@ -5130,7 +5140,7 @@ spec:
                   by:
                     default: Samples
                     description: 'What an update is weighted by: the samples or tokens that the script
-                      reports, or Uniform.'
+                      reports, or Uniform. Default: Samples.'
                     enum:
                     - Samples
                     - Tokens
@@ -5149,9 +5159,9 @@ spec:
                 properties:
                   shards:
                     default: 1
-                    description: Number of pods that share one aggregation. Each pod aggregates whole
+                    description: 'Number of pods that share one aggregation. Each pod aggregates whole
                       tensors, so the result does not depend on their number. A change takes effect
-                      at the next aggregation.
+                      at the next aggregation. Default: 1.'
                     maximum: 64
                     minimum: 1
                     title: number of shards
@@ -5162,7 +5172,7 @@ spec:
                       sums in single precision, with an error below 3e-7. Float64: sums in double
                       precision, slower than Float32. Exact: sums in fixed point, with the same bits
                       for any order and grouping of the updates. Exact works only with strategies
-                      that add up updates.'
+                      that add up updates. Default: Float32.'
                     enum:
                     - Float32
                     - Float64
@@ -5304,7 +5314,7 @@ spec:
                     description: 'Factors: average A and B separately. Product: average the products
                       of A and B exactly, then reduce the mean to the global adapter''s rank; participants
                       may then use different ranks. FrozenA: A is the same for all participants and
-                      rounds, so averaging B alone is exact.'
+                      rounds, so averaging B alone is exact. Default: Factors.'
                     enum:
                     - Factors
                     - Product
@@ -5320,8 +5330,8 @@ spec:
                 type: object
               retries:
                 default: 2
-                description: Number of retries for each participant in a round. Preemptions, node
-                  drains and a full exchange volume do not count.
+                description: 'Number of retries for each participant in a round. Preemptions, node
+                  drains and a full exchange volume do not count. Default: 2.'
                 maximum: 100
                 minimum: 0
                 type: integer
@@ -5332,17 +5342,17 @@ spec:
                 properties:
                   after:
                     default: 3
-                    description: Number of consecutive failed rounds after which a participant is
+                    description: 'Number of consecutive failed rounds after which a participant is
                       quarantined, or 0 for never. A round counts if the participant failed, missed
-                      the deadline, or had its update rejected.
+                      the deadline, or had its update rejected. Default: 3.'
                     maximum: 1000
                     minimum: 0
                     type: integer
                   rounds:
                     default: 5
-                    description: Number of rounds that a quarantine lasts. If the participant fails
+                    description: 'Number of rounds that a quarantine lasts. If the participant fails
                       again afterwards, the next quarantine starts immediately; an accepted update
-                      resets its count of failures.
+                      resets its count of failures. Default: 5.'
                     maximum: 10000
                     minimum: 1
                     type: integer
@@ -5352,7 +5362,7 @@ spec:
                 default: PerRound
                 description: 'PerRound: each round gets new pods, so waiting participants hold no
                   resources. Resident: pods stay between rounds, and keep what they have imported
-                  and loaded, unless Kueue manages them.'
+                  and loaded, unless Kueue manages them. Default: PerRound.'
                 enum:
                 - PerRound
                 - Resident
@@ -5369,7 +5379,7 @@ spec:
                   until the training ends.
               model:
                 description: 'Source of the initial model: the script, an earlier training, or safetensors
-                  files.'
+                  files. Default: {"init": {}}.'
                 properties:
                   init:
                     description: Start from the weights that the training script builds at the first
@@ -5494,15 +5504,15 @@ spec:
                 default: Reset
                 description: 'Reset: the optimizer starts fresh in each round. Keep: it continues
                   from the participant''s last accepted round, for which the script must pass optimizer=
-                  to fedtrain.rounds.'
+                  to fedtrain.rounds. Default: Reset.'
                 enum:
                 - Reset
                 - Keep
                 type: string
               seed:
                 default: 0
-                description: Seed of every random generator in every rank, combined with the round
-                  and the participant.
+                description: 'Seed of every random generator in every rank, combined with the round
+                  and the participant. Default: 0.'
                 maximum: 9007199254740991
                 minimum: -9007199254740991
                 type: integer
@@ -5512,8 +5522,8 @@ spec:
                 properties:
                   by:
                     default: Participants
-                    description: Name of the one participant that evaluates, or Participants for all
-                      of them.
+                    description: 'Name of the one participant that evaluates, or Participants for
+                      all of them. Default: Participants.'
                     maxLength: 253
                     title: text
                     type: string
@@ -5813,7 +5823,7 @@ spec:
                               mode:
                                 default: Preferred
                                 description: 'Required: the pods wait for nearby nodes. Preferred:
-                                  they also start on distant ones.'
+                                  they also start on distant ones. Default: Preferred.'
                                 enum:
                                 - Required
                                 - Preferred
@@ -5822,7 +5832,7 @@ spec:
                                 default: Scheduler
                                 description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
                                   scheduling, which needs scheduling.queueName and a ResourceFlavor
-                                  whose topology has the node label as a level.'
+                                  whose topology has the node label as a level. Default: Scheduler.'
                                 enum:
                                 - Scheduler
                                 - Queue
@@ -5889,9 +5899,9 @@ spec:
                                     the whole volume is mounted.'
                                 readOnly:
                                   default: true
-                                  description: Whether the mount is read-only. Use false for a claim
+                                  description: 'Whether the mount is read-only. Use false for a claim
                                     that the trainer writes to; an emptyDir can always be written
-                                    to.
+                                    to. Default: true.'
                                   type: boolean
                                 persistentVolumeClaim:
                                   description: A PersistentVolumeClaim in the namespace of the training.
@@ -5941,7 +5951,7 @@ spec:
                                     medium:
                                       default: ''
                                       description: 'Storage medium. Memory: a tmpfs, whose files count
-                                        as the container''s memory.'
+                                        as the container''s memory. Default: "".'
                                       enum:
                                       - ''
                                       - Memory
@@ -6069,7 +6079,8 @@ spec:
                             type: string
                           mountPath:
                             default: /data
-                            description: Path of the data in the participant's containers.
+                            description: 'Path of the data in the participant''s containers. Default:
+                              /data.'
                             example: /data
                             maxLength: 253
                             pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
@@ -6100,7 +6111,7 @@ spec:
                     type: object
                   every:
                     default: 1
-                    description: Number of rounds from one evaluation to the next.
+                    description: 'Number of rounds from one evaluation to the next. Default: 1.'
                     maximum: 10000
                     minimum: 1
                     type: integer
@@ -6122,11 +6133,12 @@ spec:
                     default:
                     - loss
                     - perplexity
-                    description: Metrics for which smaller is better, which also decides the worst
+                    description: 'Metrics for which smaller is better, which also decides the worst
                       and best evaluators in the status. The default also covers well-known errors
                       such as rmse, mae and wer, and any other list replaces all of these. An entry
                       also matches a name that ends with it as a word, so loss covers val/loss and
-                      personal_loss. For stop.metric, stop.mode takes precedence.
+                      personal_loss. For stop.metric, stop.mode takes precedence. Default: ["loss",
+                      "perplexity"].'
                     items:
                       example: accuracy
                       maxLength: 64
@@ -6186,20 +6198,22 @@ spec:
                 properties:
                   last:
                     default: 3
-                    description: Number of latest global models to keep. It is at least 2, because
-                      participants may still be evaluating the previous one.
+                    description: 'Number of latest global models to keep. It is at least 2, because
+                      participants may still be evaluating the previous one. Default: 3.'
                     maximum: 10000
                     minimum: 2
                     type: integer
                   updates:
                     default: 1
-                    description: Number of latest rounds whose update files stay on the exchange volume.
+                    description: 'Number of latest rounds whose update files stay on the exchange
+                      volume. Default: 1.'
                     maximum: 10000
                     minimum: 1
                     type: integer
                   best:
                     default: 0
-                    description: Number of best global models to keep, however old they are.
+                    description: 'Number of best global models to keep, however old they are. Default:
+                      0.'
                     maximum: 100
                     minimum: 0
                     type: integer
@@ -6238,13 +6252,13 @@ spec:
                       the training's name.
                   merge:
                     default: false
-                    description: Merge an adapter into its base model, so that the output is a whole
-                      model. This runs in the trainer's image, which needs Transformers, PEFT and
-                      fedtrain 0.5.0 or later.
+                    description: 'Merge an adapter into its base model, so that the output is a whole
+                      model. This runs in the trainer''s image, which needs Transformers, PEFT and
+                      fedtrain 0.5.0 or later. Default: false.'
                     type: boolean
                   dtype:
                     default: fp32
-                    description: Type of the tensors in the output.
+                    description: 'Type of the tensors in the output. Default: fp32.'
                     enum:
                     - fp32
                     - bf16
@@ -6281,7 +6295,8 @@ spec:
                 type: object
               history:
                 default: 1000
-                description: Number of FederatedRounds to keep; older ones are deleted.
+                description: 'Number of FederatedRounds to keep; older ones are deleted. Default:
+                  1000.'
                 maximum: 10000
                 minimum: 2
                 type: integer
@@ -6368,14 +6383,15 @@ spec:
                       precedence.
                   gang:
                     default: false
-                    description: Start the pods of a participant with several nodes all together,
+                    description: 'Start the pods of a participant with several nodes all together,
                       or none of them. Each participant with several nodes gets a PodGroup (scheduling.k8s.io/v1beta1).
                       If the cluster does not serve PodGroups, the pods start one by one, and the
-                      event GangUnavailable reports it.
+                      event GangUnavailable reports it. Default: false.'
                     type: boolean
                 type: object
               security:
-                description: User and groups of all pods of a training.
+                description: 'User and groups of all pods of a training. Default: {"runAsUser": 65532,
+                  "runAsGroup": 65532, "fsGroup": 65532}.'
                 properties:
                   assignedBy:
                     enum:
@@ -6391,8 +6407,8 @@ spec:
                     title: user or group id other than root's
                     type: integer
                     default: 65532
-                    description: User ID of the processes. null leaves an ID to the platform, but
-                      `kubectl apply` drops nulls, so prefer assignedBy.
+                    description: 'User ID of the processes. null leaves an ID to the platform, but
+                      `kubectl apply` drops nulls, so prefer assignedBy. Default: 65532.'
                     nullable: true
                   runAsGroup:
                     maximum: 2147483647
@@ -6400,7 +6416,7 @@ spec:
                     title: user or group id other than root's
                     type: integer
                     default: 65532
-                    description: Group ID of the processes.
+                    description: 'Group ID of the processes. Default: 65532.'
                     nullable: true
                   fsGroup:
                     maximum: 2147483647
@@ -6408,7 +6424,7 @@ spec:
                     title: user or group id other than root's
                     type: integer
                     default: 65532
-                    description: Group ID of the files on volumes.
+                    description: 'Group ID of the files on volumes. Default: 65532.'
                     nullable: true
                 type: object
                 x-kubernetes-validations:
@@ -6430,7 +6446,8 @@ spec:
                     default: Strict
                     description: 'Strict: pods may connect to pods of the same participant, to DNS,
                       and to the hub, which gives tasks to resident pods. None: the operator creates
-                      no NetworkPolicy, and the NetworkPolicies of the namespace decide.'
+                      no NetworkPolicy, and the NetworkPolicies of the namespace decide. Default:
+                      Strict.'
                     enum:
                     - Strict
                     - None
@@ -6579,7 +6596,7 @@ spec:
               suspend:
                 default: false
                 description: 'Set to true to pause the training: running pods stop immediately, and
-                  all files are kept. Set it back to false to resume in the same round.'
+                  all files are kept. Set it back to false to resume in the same round. Default: false.'
                 type: boolean
             required:
             - rounds
@@ -8544,7 +8561,7 @@ spec:
                 type: integer
               generation:
                 default: 1
-                description: Generation of the FederatedTraining when the round began.
+                description: 'Generation of the FederatedTraining when the round began. Default: 1.'
                 type: integer
               invited:
                 description: The participants selected for this round.
@@ -10550,8 +10567,8 @@ spec:
                     type: string
                   used:
                     default: false
-                    description: Whether the proposed keys were registered. The invitation then never
-                      adds a key again.
+                    description: 'Whether the proposed keys were registered. The invitation then never
+                      adds a key again. Default: false.'
                     type: boolean
                   withdrawn:
                     type: boolean

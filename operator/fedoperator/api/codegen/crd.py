@@ -1,5 +1,7 @@
 """Builds the CustomResourceDefinitions: schemas, rules between fields, and printer columns."""
 
+import json
+
 from fedoperator.api import (
     GROUP,
     VERSION,
@@ -115,11 +117,27 @@ def _root_schema(
     properties: Schema = {
         name: {"type": "string", "description": d} for name, d in _TYPE_META.items()
     }
-    properties |= {"metadata": {"type": "object"}, "spec": spec}
+    properties |= {"metadata": {"type": "object"}, "spec": _name_defaults(spec)}
     if status_model is not None:
         properties["status"] = build_schema(status_model)
     text = unwrap(doc or "")
     return {"type": "object", "description": text, "properties": properties, "required": ["spec"]}
+
+
+def _name_defaults(node: Schema) -> Schema:
+    """Add each default to its field's description, because `kubectl explain` does not print it."""
+    named = dict(node)
+    default = node.get("default")
+    if default not in (None, {}, []) and "Default: " not in node["description"]:
+        text = default if default and isinstance(default, str) else json.dumps(default)
+        named["description"] += f" Default: {text}."
+    if "properties" in node:
+        named["properties"] = {
+            name: _name_defaults(one) for name, one in node["properties"].items()
+        }
+    for key in node.keys() & {"items", "additionalProperties"}:
+        named[key] = _name_defaults(node[key])
+    return named
 
 
 def _build_crd(
