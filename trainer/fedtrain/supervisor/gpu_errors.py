@@ -11,8 +11,9 @@ OUT_OF_GPU_MEMORY = "OutOfGpuMemory"
 NCCL_FAILED = "NCCLFailed"
 
 NO_DRIVER = (
-    "torch finds no NVIDIA driver; request a GPU in trainer.resources.limits, check that the node "
-    "mounts libcuda.so.1 into a folder of LD_LIBRARY_PATH, and for AMD GPUs use torch for ROCm"
+    "torch finds no NVIDIA driver; request a GPU in trainer.resources.limits, on k3s or RKE2 set "
+    "trainer.runtimeClassName: nvidia, check that the node mounts libcuda.so.1 into a folder of "
+    "LD_LIBRARY_PATH, and for AMD GPUs use torch for ROCm"
 )
 OLD_DRIVER = (
     "the NVIDIA driver is too old for this torch; upgrade it (CUDA 13 needs 580 or later), or use "
