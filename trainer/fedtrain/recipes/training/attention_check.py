@@ -41,9 +41,8 @@ def choose_attention(
             run_pass()
     except (AttributeError, TypeError) as error:  # The model itself computes with its mask.
         run_pass()  # FSDP needs a whole pass to recover from one that failed.
-        return None, [
-            f"attention keeps its mask, because the model needs it: {describe_error(error)}"
-        ]
+        cause = describe_error(error)
+        return None, [f"attention keeps its mask, because the model needs it: {cause}"]
     lines = [f"a layer's attention keeps its mask, because {why}" for why in sorted(seen.obstacles)]
     if not seen.layers:
         return None, lines or ["attention keeps its mask, because the model does not use SDPA"]
@@ -64,17 +63,14 @@ def find_problem(kernel: Kernel, layer: Layer, device: torch.device) -> str | No
     expected = _differentiate(_attend_masked, [one.float() for one in inputs], row, layer, upstream)
     try:
         found = _differentiate(kernel, inputs, row, layer, upstream)
-    except (
-        Exception
-    ) as error:  # Whatever an untested card or driver raises, the next kernel may work.
+    except Exception as error:  # Whatever this card or driver raises, the next kernel may work.
         return f"it raised {describe_error(error)}"
     tolerance = max(1e-3, 4 * torch.finfo(layer.dtype).eps)
     for name, right in expected.items():
-        # Written like this, a NaN fails too.
-        if (
-            found[name].shape != right.shape
-            or not found[name].dist(right) <= tolerance * right.norm()
-        ):
+        if found[name].shape != right.shape:
+            return f"its {name} has the wrong shape"
+        is_close = found[name].dist(right) <= tolerance * right.norm()  # false for a NaN
+        if not is_close:
             return f"its {name} differs from that with a mask"
     return None
 
