@@ -151,13 +151,13 @@ class MicroBatches:
                     self.tokens = math.prod(shape)
 
     def try_keeping_activations(
-        self, probe: MemoryProbe, max_length: int, *, rows: int, pack: bool, longest: int
+        self, probe: MemoryProbe, max_length: int, *, pack: bool, longest: int
     ) -> bool:
         """After `fit_training`, stop recomputing if there is room, and lower `tokens` if that makes
         the room; collective. `longest` is the length of the longest row."""
         width = self.round_width(longest)
-        if self.size is not None and not pack:
-            return probe.try_keeping_activations((min(self.size, rows), width))
+        if self._tried_rows is not None:
+            return probe.try_keeping_activations((self._tried_rows, width))
         for shape in list_keeping_shapes(self._list_shapes(max_length, pack), width):
             is_tried = math.prod(shape) <= max(self.tokens, width)  # with checkpointing
             if is_tried and probe.try_keeping_activations(shape):

@@ -176,9 +176,7 @@ class ModelRunner:
         )
         if recipe.optimizes_steps and recipe.may_keep_activations:
             longest = batches.find_longest(records)
-            if batches.try_keeping_activations(
-                probe, limit, rows=rows, pack=self.packing, longest=longest
-            ):
+            if batches.try_keeping_activations(probe, limit, pack=self.packing, longest=longest):
                 self.log("activations are kept, because they fit")
             else:
                 self.log("activations are recomputed, because they would not fit with a margin")
