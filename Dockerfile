@@ -5,6 +5,8 @@
 #   docker build --target trainer    -t fedtrain/trainer:dev .      # what participants run, or build FROM
 #   docker build --target recipes    -t fedtrain/recipes:dev .      # the trainer.image of spec.recipe
 #
+# The target recipes-cpu, near the end, is recipes without CUDA.
+#
 # `make images` gives them the labels of a release.
 #
 # Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do. The controller
@@ -157,3 +159,40 @@ LABEL org.opencontainers.image.title="fedtrain/trainer" \
       org.opencontainers.image.revision="$REVISION" \
       org.opencontainers.image.created="$CREATED" \
       org.opencontainers.image.source="$SOURCE"
+
+
+# The recipes without CUDA. PyPI's torch cannot be imported without CUDA's libraries, so TORCH_WHEEL
+# is the link to PyTorch's own CPU wheel, ending in #sha256=... pip refuses a link without that hash,
+# and a wheel of another version than the pinned one. All other packages keep their pinned hashes.
+FROM common AS recipes-cpu
+ARG TORCH_WHEEL
+COPY requirements/recipes.txt /opt/fedtrain/
+RUN : "${TORCH_WHEEL:?must be the link to a CPU wheel of torch, see docs/tutorial/install.md}" \
+ && sed -i -E '/^(cuda-|nvidia-|triton==)/,/[^\\]$/d' /opt/fedtrain/recipes.txt \
+ && python3 -m venv /opt/fedtrain \
+ && pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/recipes.txt \
+    "torch @ $TORCH_WHEEL"
+COPY constraints.txt /opt/fedtrain/
+RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
+COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
+RUN python -m compileall -q /opt/fedtrain/code
+# A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
+ENV HOME=/tmp LOGNAME=fedtrain
+USER 65532:65532
+CMD ["python"]
+ARG VERSION=dev
+ARG REVISION=""
+ARG CREATED=""
+ARG SOURCE=""
+LABEL org.opencontainers.image.title="fedtrain/recipes-cpu" \
+      org.opencontainers.image.description="The recipes of fedtrain, without CUDA" \
+      org.opencontainers.image.licenses="Apache-2.0" \
+      org.opencontainers.image.version="$VERSION" \
+      org.opencontainers.image.revision="$REVISION" \
+      org.opencontainers.image.created="$CREATED" \
+      org.opencontainers.image.source="$SOURCE"
+
+
+# A build without --target gives the trainer. recipes-cpu comes after all other targets, because
+# Docker's legacy builder runs every stage before its target.
+FROM trainer

@@ -279,7 +279,7 @@ BUILD = $(BUILDER) build $(BUILD_OPTIONS) --build-arg VERSION=$(VERSION) \
 	--build-arg REVISION=$(shell git rev-parse HEAD) --build-arg SOURCE=$(SOURCE) \
 	--build-arg CREATED=$(shell TZ=UTC git log -1 --date=iso-strict-local --format=%cd | sed 's/+00:00/Z/')
 
-.PHONY: image-controller image-tracker image-trainer image-recipes images push
+.PHONY: image-controller image-tracker image-trainer image-recipes image-recipes-cpu images push
 image-controller: ## Build the controller's image: REGISTRY/controller:VERSION
 	$(BUILD) --target controller -t $(REGISTRY)/controller:$(VERSION) .
 image-tracker: ## Build the tracker's image: REGISTRY/tracker:VERSION
@@ -288,6 +288,9 @@ image-trainer: ## Build the trainer's image: REGISTRY/trainer:VERSION (gigabytes
 	$(BUILD) --target trainer -t $(REGISTRY)/trainer:$(VERSION) .
 image-recipes: ## Build the image for spec.recipe: REGISTRY/recipes:VERSION (gigabytes)
 	$(BUILD) --target recipes -t $(REGISTRY)/recipes:$(VERSION) .
+image-recipes-cpu: ## Build it without CUDA, from TORCH_WHEEL: REGISTRY/recipes-cpu:VERSION
+	$(BUILD) --target recipes-cpu --build-arg TORCH_WHEEL="$$TORCH_WHEEL" \
+		-t $(REGISTRY)/recipes-cpu:$(VERSION) .
 images: image-controller image-tracker image-trainer image-recipes ## Build all images, with the labels of a release
 push: ## Push all images to REGISTRY
 	$(BUILDER) push $(REGISTRY)/controller:$(VERSION)

@@ -2,12 +2,14 @@
 the tests use.
 """
 
+import hashlib
 import os
 import re
 import subprocess
 import sys
 import sysconfig
 import tomllib
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -69,11 +71,66 @@ def test_the_image_of_the_recipes_adds_their_dependencies_to_the_trainers():
     assert installed("recipes").isdisjoint({"kopf", "kubernetes", "trl"})
 
 
+def run_cpu_install(folder: Path, wheel: str, pip: str) -> subprocess.CompletedProcess[str]:
+    """Run the installation of recipes-cpu on folder/recipes.txt, with a shell command as pip."""
+    command = re.findall(r"^RUN (.*)", stage("recipes-cpu").replace("\\\n", ""), re.M)[0]
+    script = f"python3() {{ :; }}; pip() {{ {pip}; }}; " + command.replace("/opt/fedtrain", ".")
+    variables = os.environ | {"TORCH_WHEEL": wheel}
+    return subprocess.run(
+        ["sh", "-c", script], cwd=folder, env=variables, capture_output=True, text=True, timeout=120
+    )
+
+
+def read_pins(file: Path) -> dict[str, str]:
+    """Each package's lines, with its hashes."""
+    blocks = re.findall(r"^\w.*\n(?: .*\n)*", file.read_text(), re.M)
+    return {block.partition("==")[0]: block for block in blocks}
+
+
+def test_the_image_without_cuda_keeps_all_other_pins(tmp_path):
+    file = tmp_path / "recipes.txt"
+    file.write_text((ROOT / "requirements/recipes.txt").read_text())
+    before = read_pins(file)
+    assert "TORCH_WHEEL" in run_cpu_install(tmp_path, "", pip=":").stderr
+    assert run_cpu_install(tmp_path, "a-link", pip=":").returncode == 0
+    kept = {name: pin for name, pin in before.items() if not re.search("cuda|nvidia|triton", name)}
+    assert len(kept) < len(before)
+    assert read_pins(file) == kept
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("fault", "said"),
+    [
+        (None, "Would install torch"),
+        ("no hash", "Hashes are required"),
+        ("hash", "DO NOT MATCH THE HASHES"),
+        ("version", "ResolutionImpossible"),
+    ],
+)
+def test_the_cpu_wheel_needs_its_hash_and_the_pinned_version(tmp_path, fault, said):
+    pin = read_pins(ROOT / "requirements/recipes.txt")["torch"]
+    (tmp_path / "recipes.txt").write_text(pin)
+    version = "1.0" if fault == "version" else pin.split()[0].removeprefix("torch==")
+    wheel = tmp_path / f"torch-{version}+cpu-py3-none-any.whl"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        info = f"torch-{version}+cpu.dist-info"
+        metadata = f"Metadata-Version: 2.1\nName: torch\nVersion: {version}+cpu\n"
+        archive.writestr(f"{info}/METADATA", metadata)
+        archive.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+    digest = "0" * 64 if fault == "hash" else hashlib.sha256(wheel.read_bytes()).hexdigest()
+    link = wheel.as_uri() if fault == "no hash" else f"{wheel.as_uri()}#sha256={digest}"
+    pip = f'"{sys.executable}" -m pip "$@" --dry-run --ignore-installed --no-index'
+    result = run_cpu_install(tmp_path, link, pip)
+    assert said in result.stdout + result.stderr
+    assert (result.returncode == 0) == (fault is None)
+
+
 def labels(target: str) -> dict[str, str]:
     return dict(re.findall(r'org\.opencontainers\.image\.(\w+)="([^"]*)"', stage(target)))
 
 
-@pytest.mark.parametrize("target", ["controller", "trainer", "recipes"])
+@pytest.mark.parametrize("target", ["controller", "trainer", "recipes", "recipes-cpu"])
 def test_an_image_names_its_title_and_commit(target):
     said = labels(target)
     assert said["title"] == f"fedtrain/{target}"
