@@ -221,6 +221,20 @@ def test_plan_names_what_the_cluster_lacks(place: Place, capsys: Said) -> None:
         assert f"missing     {sentence}" in said
 
 
+def test_plan_checks_the_claim_of_the_output(place: Place, capsys: Said) -> None:
+    def plan(parameters: str) -> str:
+        place.fedtrain("plan", str(place.file), "--cluster", "--parameters", parameters)
+        return capsys.readouterr().out
+
+    place.write(output={"claimName": "models"})
+    assert "missing     the claim models does not exist (output.claimName)" in plan("1B")
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "models"}}
+    place.must("create", "-n", place.namespace, "-f", "-", document={**claim, "spec": spec})
+    assert "missing     the claim models has 2Gi, but the output needs 3.725 GiB" in plan("1B")
+    assert "missing     the claim models" not in plan("135M")
+
+
 def test_a_refusal_of_the_server_gives_a_clear_error(place: Place, capsys: Said) -> None:
     for words, sentence in (
         (("describe", "nothing"), "FederatedTraining nothing does not exist in namespace"),

@@ -2,11 +2,14 @@
 
 import json
 import re
+from decimal import Decimal
 
 import pytest
 
 from benchmarks.gpu_memory.rows import LLAMA_8B
+from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main
+from fedoperator.cli.commands.plan import costs
 from tests.support import docs
 from tests.support.planner import GIB, Planner, a_participant, with_gpus
 
@@ -239,3 +242,38 @@ def test_a_memory_limit_below_the_estimate_gets_a_warning(plan, limit, count):
     trainer = {"image": "x", "resources": {"limits": {"nvidia.com/gpu": 8, "memory": limit}}}
     remarks = read(plan, adapters={}, recipe={"fsdp": True}, trainer=trainer)["remarks"]
     assert sum("memory limit" in remark for remark in remarks) == count
+
+
+GPU = {"nvidia.com/gpu": 1}
+
+
+@pytest.mark.parametrize(
+    ("resources", "lacking"),
+    [
+        ({"limits": GPU}, ["cpu and memory"]),
+        ({"limits": GPU, "requests": {"cpu": 2}}, ["memory"]),
+        ({"limits": GPU | {"memory": "64Gi"}}, ["cpu"]),
+        ({"limits": GPU | {"cpu": 2, "memory": "64Gi"}, "requests": {"cpu": 0}}, ["cpu"]),
+        ({"limits": GPU | {"memory": "64Gi"}, "requests": {"cpu": 2}}, []),
+        ({"requests": {"cpu": 2}}, []),
+    ],
+)
+def test_it_warns_of_gpus_without_cpu_or_memory(plan, resources, lacking):
+    south = a_participant("south", trainer={"resources": resources})
+    remarks = read(plan, adapters={}, participants=[a_participant("north"), south])["remarks"]
+    warning = r"warning: the pods of south have GPUs but do not request (.*?),"
+    assert [re.match(warning, remark)[1] for remark in remarks] == lacking
+
+
+def test_a_limit_range_gives_requests_only_to_pods_in_its_cluster():
+    spec = TrainingSpec.model_validate(
+        {
+            "rounds": 1,
+            "trainer": {"image": "x", "command": ["train"], "resources": {"limits": GPU}},
+            "participants": [{"name": "north"}, {"name": "south", "site": "south"}],
+            "exchange": {"claimName": "sites"},
+        }
+    )
+    defaults = {"requests.cpu": Decimal(1), "requests.memory": Decimal(GIB)}
+    (warning,) = costs.warn_of_missing_requests(spec, defaults)
+    assert "the pods of south have" in warning

@@ -14,7 +14,8 @@ GIB = 2**30
 
 
 def with_gpus(count: int, **more: Any) -> dict[str, Any]:
-    return {"image": "x", "resources": {"limits": {"nvidia.com/gpu": count}}, **more}
+    resources = {"requests": {"cpu": 2, "memory": "8Gi"}, "limits": {"nvidia.com/gpu": count}}
+    return {"image": "x", "resources": resources, **more}
 
 
 def a_participant(name: str, **more: Any) -> dict[str, Any]:
@@ -26,7 +27,12 @@ class Planner:
         self.folder, self.file, self._capsys = folder, folder / "training.yaml", capsys
 
     def run(
-        self, *options: str, config: Any = LLAMA_8B, recipe: Any = None, **spec: Any
+        self,
+        *options: str,
+        config: Any = LLAMA_8B,
+        recipe: Any = None,
+        has_recipe: bool = True,
+        **spec: Any,
     ) -> tuple[int, str]:
         """With a `config`, that is the base model's in the claim's folder."""
         data = {"files": ["train.jsonl"], "oneRecordPerPatient": True}
@@ -38,6 +44,8 @@ class Planner:
             "participants": [a_participant("north")],
             "exchange": {"size": "1Ti"},
         }
+        if not has_recipe:
+            del whole["recipe"]
         about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
         document = {**about, "metadata": {"name": "x"}, "spec": whole | spec}
         self.file.write_text(yaml.safe_dump(document))

@@ -50,6 +50,10 @@ class ModelSize:
     def parameters(self) -> int:
         return sum(t.count for t in self.tensors if t.kind in ("parameter", "frozen"))
 
+    @property
+    def has_lora(self) -> bool:
+        return any("lora_" in tensor.name for tensor in self.tensors)
+
 
 def from_count(parameters: int) -> ModelSize:
     return ModelSize((Tensor("parameters", "F32", (parameters,)),))

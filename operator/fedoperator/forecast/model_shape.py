@@ -152,6 +152,7 @@ class ModelShape:
         others: the parameters of position embeddings and a pooler.
         tower: the parameters of a vision tower, which is loaded although no text passes it.
         window: the width of sliding-window attention, or 0 if no block has it.
+        stored_bytes: the size of a parameter in the model's files.
         encoder: the blocks of an encoder-decoder model that read the prompt. The other attributes
             then describe the decoder, whose blocks also attend to that encoder.
     """
@@ -171,6 +172,7 @@ class ModelShape:
     tower: int
     window: int
     heads: int
+    stored_bytes: int
     encoder: "ModelShape | None" = None
 
     @property
@@ -205,6 +207,7 @@ def read_shape(config: Mapping[str, Any]) -> ModelShape:
     """Raises UnknownModelError unless the family is known and `config` has all its sizes."""
     if config.get("quantization_config"):
         raise UnknownModelError("the base model is already quantized")
+    is_narrow = (config.get("dtype") or config.get("torch_dtype")) in ("bfloat16", "float16")
     tower = 0
     if config.get("model_type") == "gemma3":
         tower = _count_tower(_read_part(config, "vision_config"))
@@ -241,6 +244,7 @@ def read_shape(config: Mapping[str, Any]) -> ModelShape:
         tower=tower,
         window=_read_window(fields),
         heads=heads,
+        stored_bytes=2 if is_narrow else 4,
     )
     return _add_decoder(shape, fields) if family.is_t5 or family.layout == "bart" else shape
 

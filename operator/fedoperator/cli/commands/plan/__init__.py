@@ -19,6 +19,7 @@ from fedoperator.cli.commands.plan import (
     gpus,
     line,
     model_size,
+    output,
     privacy,
 )
 from fedoperator.cli.commands.plan.capacity import format_amount
@@ -33,8 +34,8 @@ from fedoperator.runtime import roster_terms
 from fedtrain.contract import Role
 
 DESCRIPTION = """\
-Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round,
-space on the exchange and scratch volumes, host memory, and the aggregator's memory and time. With
+Estimate the resources that the training in FILE needs: pods, accelerators, traffic per round, space
+on the exchange, scratch and output volumes, host memory, and the aggregator's memory and time. With
 --cluster, also check whether the cluster can provide them. With --line, also estimate how long a
 site's transfers take, and which spec.compression would shorten them. With --tokens-per-second or a
 recipe's duration, estimate the share of time that the GPUs compute. With a privacy budget, compare
@@ -162,6 +163,7 @@ def run(options: argparse.Namespace) -> int:
     noise = privacy.compare_noise(spec, roster)
     over_line = _plan_line(spec, model, options.line)
     on_gpus = gpus.plan_gpus(spec, options, base)
+    written = output.plan_output(spec, options, model, base)
     remainders = site = None
     if model is not None and not spec.only_evaluates:
         remainders = transfers.estimate_remainders(spec, model)
@@ -200,12 +202,15 @@ def run(options: argparse.Namespace) -> int:
     if site is not None:
         remarks += costs.warn_of_short_grace(spec, site, disk)
         remarks += costs.warn_of_little_memory(spec, site)
+    remarks += costs.warn_of_missing_requests(spec, seen.defaults if seen else None)
     remarks += costs.remind_of_resident_agents(spec)
     if spec.strategy.is_custom:
         remarks.append("not counted: your strategy's slots, each of which is as large as the model")
     if seen is not None:
         missing += capacity.find_shortfalls(training, needs, seen)
         missing += disks.find_conflicts(training, needs, seen.layout, defaults)
+        if written is not None:
+            missing += output.check_claim(written, seen)
         if installed:
             pinned = admission.pin_defaults(training, defaults)
             missing += [problem.message for problem in admission.find_problems(pinned, defaults)]
@@ -218,6 +223,7 @@ def run(options: argparse.Namespace) -> int:
             "remainders": remainders,
             "site": site,
             "round": timing,
+            "output": written,
         }
         extra: dict[str, Any] = {
             name: dataclasses.asdict(one) for name, one in sections.items() if one is not None
@@ -229,8 +235,9 @@ def run(options: argparse.Namespace) -> int:
         parsing.print_json({**_to_json(needs), **extra, "missing": missing, "remarks": remarks})
     else:
         lacks_line = over_line is None and any(one.site for one in spec.participants)
-        output = [
+        lines = [
             *format_plan(training, needs, disk),
+            *(output.format_output(written) if written else ()),
             *gpus.format_gpus(on_gpus),
             *(costs.format_site(spec, site, disk) if site else ()),
             *(line.format_remainders(remainders) if remainders else ()),
@@ -239,7 +246,7 @@ def run(options: argparse.Namespace) -> int:
             *privacy.format_privacy(spec, private, noise),
             *remarks,
         ]
-        print("\n".join(output))
+        print("\n".join(lines))
         for message in missing:
             print(f"missing     {message}")
     return EXIT_INSUFFICIENT if missing else 0

@@ -19,7 +19,7 @@ _LOCAL_COPY = f"pass --model with a folder that has the base model's {_FILE}"
 
 @dataclass(frozen=True, slots=True)
 class BaseShape:
-    """The shape of a recipe's base model, or the `problem` in finding it."""
+    """The shape of a base model, or the `problem` in finding it."""
 
     shape: ModelShape | None = None
     problem: Exception | None = None
@@ -35,9 +35,15 @@ class BaseShape:
 def find_shape(spec: TrainingSpec, given: Path | None, claims: Mapping[str, Path]) -> BaseShape:
     if spec.recipe is None:
         return BaseShape()
+    return read_base_shape(spec, given, claims)
+
+
+def read_base_shape(
+    spec: TrainingSpec, given: Path | None, claims: Mapping[str, Path]
+) -> BaseShape:
     try:
         return BaseShape(read_shape(read_config(spec, given, claims)))
-    except (UnknownModelError, UsageError) as error:  # Only a plan for GPUs needs the shape.
+    except (UnknownModelError, UsageError) as error:  # Most of a plan needs no shape.
         return BaseShape(problem=error)
 
 
@@ -57,7 +63,7 @@ def read_config(
         if file.exists():
             return _read_local(file, "--model")
     base = spec.model.base
-    assert base is not None, "a recipe has a base model"
+    assert base is not None, "only a training with a base model asks for its config"
     if base.hub is None:
         raise UnknownModelError(f"pass --claim {base.claim_name}=FOLDER, for the model's {_FILE}")
     return _fetch(base.hub, base.revision)

@@ -4,7 +4,8 @@ import argparse
 import contextlib
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from decimal import Decimal
 
 from fedoperator.api.base import parse_duration
 from fedoperator.api.field_types import parse_quantity
@@ -132,6 +133,36 @@ def warn_of_short_grace(spec: TrainingSpec, site: SiteCosts, disk: float) -> Ite
             f"warning: a checkpoint takes {format_seconds(seconds)}, which is more than the grace "
             f"period at {join_first(names, 3)}, so a preempted pod loses its latest steps; set "
             f"trainer.terminationGracePeriodSeconds to {enough}"
+        )
+
+
+def warn_of_missing_requests(
+    spec: TrainingSpec, defaults: Mapping[str, Decimal] | None
+) -> Iterator[str]:
+    """`defaults` are those of the namespace's LimitRanges, by names like requests.cpu."""
+    names_by_lack: dict[str, list[str]] = {}
+    for party in spec.parties:
+        trainer = spec.trainer_for(party)
+        if trainer.resources is None or not count_gpus(trainer):
+            continue
+        # Kubernetes takes a limit for a missing request, and else the LimitRange's default.
+        requested = {**trainer.limits, **(trainer.resources.requests or {})}
+        lacking = []
+        for resource in ("cpu", "memory"):
+            if resource in requested:
+                amount = parse_quantity(requested[resource])
+            elif defaults and party.site is None:
+                amount = defaults.get(f"requests.{resource}", Decimal())
+            else:
+                amount = Decimal()
+            if not amount:
+                lacking.append(resource)
+        if lacking:
+            names_by_lack.setdefault(" and ".join(lacking), []).append(party.name)
+    for lack, names in names_by_lack.items():
+        yield (
+            f"warning: the pods of {join_first(names, 3)} have GPUs but do not request {lack}, so "
+            f"a busy node may starve or evict them; set {lack} in trainer.resources.requests"
         )
 
 

@@ -67,7 +67,7 @@ def is_base_only(spec: TrainingSpec, model: ModelSize, given: Path | None) -> bo
     """Whether --model is the base of a recipe that trains an adapter, and so is not exchanged."""
     if spec.recipe is None or spec.adapters is None or given is None:
         return False
-    return not any("lora_" in tensor.name for tensor in model.tensors)
+    return not model.has_lora
 
 
 def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:
