@@ -8080,7 +8080,8 @@ spec:
               output:
                 description: After the last round, a Job writes the global model and its card into
                   a claim, as `fedtrain export` would. The training succeeds only then. You can edit
-                  or remove this until it has.
+                  or remove this until it has. The same Job checks before round 1 whether that will
+                  work.
                 properties:
                   claimName:
                     description: PersistentVolumeClaim in the training's namespace. It cannot be the
@@ -8114,7 +8115,8 @@ spec:
                     - bf16
                     type: string
                   resources:
-                    description: Resources of the Job's pod. Defaults to aggregation.resources.
+                    description: Resources of the Job's pod. Defaults to aggregation.resources, with
+                      at least 1Gi of memory for a merge.
                     properties:
                       requests:
                         maxProperties: 16
@@ -10101,13 +10103,14 @@ spec:
                 description: When the training succeeded or failed.
               conditions:
                 description: Conditions of the types Complete, Failed, Suspended and Blocked. For
-                  Flux, a failed training also has Stalled, and a blocked one Reconciling.
+                  Flux, a failed training also has Stalled, and a blocked one Reconciling. OutputWarning
+                  has the doubts that the check of spec.output had before round 1.
                 items:
                   description: A Kubernetes condition (KEP-1623).
                   properties:
                     type:
-                      description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled
-                        or Reconciling.'
+                      description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
+                        Reconciling or OutputWarning.'
                       maxLength: 253
                       minLength: 1
                       title: text
@@ -10677,8 +10680,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -10792,8 +10795,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -10911,8 +10914,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -11024,8 +11027,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -11161,8 +11164,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -11275,8 +11278,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -11405,8 +11408,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -11593,8 +11596,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -11806,8 +11809,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -11992,8 +11995,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -12110,8 +12113,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -12179,7 +12182,7 @@ spec:
                 x-kubernetes-list-type: atomic
               output:
                 description: The task that writes the final model to the claim of spec.output, in
-                  the last round.
+                  the last round. In round 0, it only checks whether that will work.
                 properties:
                   name:
                     description: Name of the participant that does the task; empty for the preparation
@@ -12241,8 +12244,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.

@@ -347,8 +347,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -462,8 +462,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -581,8 +581,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -694,8 +694,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -831,8 +831,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -945,8 +945,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -1075,8 +1075,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -1263,8 +1263,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -1476,8 +1476,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -1662,8 +1662,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -1780,8 +1780,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -1849,7 +1849,7 @@ spec:
                 x-kubernetes-list-type: atomic
               output:
                 description: The task that writes the final model to the claim of spec.output, in
-                  the last round.
+                  the last round. In round 0, it only checks whether that will work.
                 properties:
                   name:
                     description: Name of the participant that does the task; empty for the preparation
@@ -1911,8 +1911,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.

@@ -3617,7 +3617,8 @@ spec:
               output:
                 description: After the last round, a Job writes the global model and its card into
                   a claim, as `fedtrain export` would. The training succeeds only then. You can edit
-                  or remove this until it has.
+                  or remove this until it has. The same Job checks before round 1 whether that will
+                  work.
                 properties:
                   claimName:
                     description: PersistentVolumeClaim in the training's namespace. It cannot be the
@@ -3651,7 +3652,8 @@ spec:
                     - bf16
                     type: string
                   resources:
-                    description: Resources of the Job's pod. Defaults to aggregation.resources.
+                    description: Resources of the Job's pod. Defaults to aggregation.resources, with
+                      at least 1Gi of memory for a merge.
                     properties:
                       requests:
                         maxProperties: 16
@@ -5638,13 +5640,14 @@ spec:
                 description: When the training succeeded or failed.
               conditions:
                 description: Conditions of the types Complete, Failed, Suspended and Blocked. For
-                  Flux, a failed training also has Stalled, and a blocked one Reconciling.
+                  Flux, a failed training also has Stalled, and a blocked one Reconciling. OutputWarning
+                  has the doubts that the check of spec.output had before round 1.
                 items:
                   description: A Kubernetes condition (KEP-1623).
                   properties:
                     type:
-                      description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled
-                        or Reconciling.'
+                      description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
+                        Reconciling or OutputWarning.'
                       maxLength: 253
                       minLength: 1
                       title: text

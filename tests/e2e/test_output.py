@@ -1,9 +1,7 @@
 """The Job of spec.output survives a kill and a full volume on a real cluster."""
 
-import contextlib
 import os
 import signal
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -11,7 +9,9 @@ import pytest
 from devcluster import shell, stack
 from tests.support.e2e import (
     NAMESPACE,
+    PATIENCE,
     a_federation,
+    as_tmpfs,
     create_claim,
     fedtrain,
     find_folder,
@@ -19,6 +19,7 @@ from tests.support.e2e import (
     reaches,
     record_of,
     running_pod,
+    status_of,
     wait_until,
 )
 from tests.support.tiers import for_release
@@ -28,10 +29,13 @@ pytestmark = [pytest.mark.cluster, for_release]
 OUTPUT, RESIDENT = "fedtrain.dev/role=output", "fedtrain.dev/resident=true"
 
 
-def start(name: str, image: str, size: int, **changes) -> None:
+def start(name: str, image: str, size: int, seconds: int = 0, **changes) -> None:
     spec = {"rounds": 1, "retries": 0, "quorum": {}, "participants": [{"name": "north"}]}
     training = a_federation(name, image, **spec | {"output": {"claimName": name}} | changes)
-    training["spec"]["trainer"]["env"] = [{"name": "SIZE", "value": str(size)}]
+    training["spec"]["trainer"]["env"] = [
+        {"name": "SIZE", "value": str(size)},
+        {"name": "SECONDS", "value": str(seconds)},
+    ]
     stack.apply(training)
 
 
@@ -42,21 +46,17 @@ def bind(claim: str) -> Path:
     return find_folder(claim)
 
 
-@contextlib.contextmanager
-def as_tmpfs(folder: Path, size: str) -> Iterator[None]:
-    shell.run("mount", "-t", "tmpfs", "-o", f"size={size},mode=0777", "tmpfs", folder)
-    try:
-        yield
-    finally:
-        shell.run("umount", "--lazy", folder)
-
-
 def test_a_killed_job_is_repeated_and_gives_the_same_files(installed, tmp_path):
     volume = bind("killed")
     # A tenth of a core makes the export last long enough to be killed in the middle.
     slow = {"claimName": "killed", "resources": {"limits": {"cpu": "100m"}}}
     start("killed", installed, 30_000_000, output=slow)
-    pod = stack.get("pod", running_pod("killed", OUTPUT), "-n", NAMESPACE)
+    pod = stack.get(
+        "pod",
+        running_pod("killed", OUTPUT, "fedtrain.dev/round=1", seconds=PATIENCE),
+        "-n",
+        NAMESPACE,
+    )
     container = pod["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
     members = next(Path("/sys/fs/cgroup").glob(f"**/*{container}*/cgroup.procs"))
     wait_until("it writes", lambda: list(volume.glob(".tmp-*/*model.safetensors*")), pause=0.02)
@@ -74,8 +74,10 @@ def test_a_killed_job_is_repeated_and_gives_the_same_files(installed, tmp_path):
 
 def test_a_full_volume_blocks_without_using_a_retry_until_there_is_room(installed):
     volume = bind("full")
-    with as_tmpfs(volume, "1m"):
-        start("full", installed, 1_000_000, pods="Resident")
+    with as_tmpfs(volume, "16m"):
+        start("full", installed, 1_000_000, seconds=10, pods="Resident")
+        wait_until("the check has passed", lambda: status_of("full").get("round"))
+        shell.run("mount", "-o", "remount,size=1m", volume)
         status = reaches("full", "Blocked")
         print(f"{status['reason']}: {status['message']}")
         assert status["reason"] == "OutputFull"

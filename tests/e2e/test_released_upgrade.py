@@ -21,6 +21,8 @@ from tests.support.e2e import (
     NAMESPACE,
     a_federation,
     a_script,
+    create_claim,
+    find_folder,
     pods,
     reaches,
     record_of,
@@ -41,7 +43,7 @@ UPGRADES = {
 }
 """The flag and the releases for each round. Only the last flag brings the chart's new defaults."""
 TRAININGS: dict[str, dict[str, Any]] = {
-    "plain": {},
+    "plain": {"output": {"claimName": "models"}},
     "resident": {"pods": "Resident"},
     "remote": {
         "participants": [{"name": "north"}, {"name": "south", "site": SITE}],
@@ -147,6 +149,7 @@ def list_digests(name: str) -> list[str]:
 
 def test_trainings_continue_in_their_pods_and_with_their_consent(released):
     image = stack.load_controller()
+    create_claim("models")
     start("still", released.trainer, a_script(), pods="Resident")
     for name, changes in TRAININGS.items():
         start(name, released.trainer, a_script(GATE), **changes)
@@ -175,6 +178,13 @@ def test_trainings_continue_in_their_pods_and_with_their_consent(released):
             assert attempts == [("Accepted", 1)] * 2, status
             assert status["aggregation"]["attempt"] == 1, status
         assert list_digests(name) == list_digests("still")
+    assert "output" not in record_of("plain", 0)["status"], "a started training is not checked"
+    shell.run("env", "-C", find_folder("models") / "plain", "sha256sum", "--check", "SHA256SUMS")
+
+    start("pinned", released.trainer, a_script(), rounds=1, output={"claimName": "models"})
+    reaches("pinned", "Succeeded")
+    assert record_of("pinned", 0)["status"]["output"]["reason"] == contract.OUTPUT_CHECKED
+    shell.run("env", "-C", find_folder("models") / "pinned", "sha256sum", "--check", "SHA256SUMS")
     wait_until("all are counted", lambda: read_consent()["status"]["sent"]["updates"] == ROUNDS)
     assert read_consent()["spec"] == given["spec"]
     assert stack.get("feds", SITE, "-n", NAMESPACE)["status"]["agent"] == contract.VERSION

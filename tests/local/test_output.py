@@ -16,6 +16,7 @@ def test_a_taken_folder_blocks_and_another_one_gets_the_files_of_an_export(tmp_p
     (volume / "linear" / "notes.txt").write_text("mine")
     blocked = federation.run("--claim", f"models={volume}")
     assert (blocked.returncode, "OutputExists" in blocked.stderr) == (3, True), blocked.stderr
+    assert not list((federation.out / "logs").glob("*train*"))
     assert [path.name for path in volume.rglob("*")] == ["linear", "notes.txt"]
 
     done = federation.run()

@@ -3,6 +3,9 @@
 import errno
 import json
 import os
+import shutil
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,9 +15,11 @@ import torch
 
 from fedtrain import contract
 from fedtrain.errors import ContractError, ExchangeError
-from fedtrain.output import writer
+from fedtrain.output import __main__ as program
+from fedtrain.output import check, merge_check, volume, writer
 from tests.support.models.checkpoints import a_checkpoint, adapt, train
 from tests.support.models.language_model import TOKENS
+from tests.support.releases import unpack_release
 
 
 def a_task(folder: Path, **changes) -> contract.OutputTask:
@@ -84,7 +89,7 @@ def test_an_attempt_that_a_later_one_has_overtaken_publishes_nothing(write, tmp_
     export = writer.export.export
 
     def lose_folder_and_continue(model, out, *options):
-        writer._remove_leftovers(out.parent, ".tmp-1a2b-")
+        volume.remove_leftovers(a_task(model), out.parent)
         export(model, out, *options)
 
     monkeypatch.setattr(writer.export, "export", lose_folder_and_continue)
@@ -111,3 +116,150 @@ def test_a_merged_output_computes_what_the_adapter_did(a_training, tmp_path, mon
     merged = AutoModelForCausalLM.from_pretrained(tmp_path / "team/digits")
     torch.testing.assert_close(merged(TOKENS).logits, model(TOKENS).logits)
     assert "AutoModelForCausalLM" in (tmp_path / "team/digits/README.md").read_text()
+
+
+@pytest.fixture
+def without_renames(monkeypatch, tmp_path):
+    """The volume refuses renames, as Mountpoint for Amazon S3 does."""
+    rename = os.rename
+
+    def refuse(source, target, **options):
+        if Path(source).is_relative_to(tmp_path / "volume"):
+            raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+        rename(source, target, **options)
+
+    monkeypatch.setattr(os, "rename", refuse)
+
+
+@pytest.mark.usefixtures("without_renames")
+@pytest.mark.parametrize("copies", range(5))
+def test_a_copy_to_a_bucket_has_its_receipt_last_and_survives_an_interruption(
+    write, tmp_path, monkeypatch, copies
+):
+    copy, left, out = shutil.copyfileobj, iter(range(copies)), tmp_path / "volume/team/digits"
+
+    def copy_some(source, target):
+        if next(left, None) is None:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        assert not (out / contract.OUTPUT_RECEIPT_FILE).exists()
+        copy(source, target)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "copyfileobj", copy_some)
+        with pytest.raises(ContractError, match="Input/output"):
+            write(dtype="bf16")
+    write()
+    write(attempt=3)
+    subprocess.run(["sha256sum", "--check", "--quiet", "SHA256SUMS"], cwd=out, check=True)
+    assert not list((tmp_path / "volume").rglob(".tmp-*"))
+    with pytest.raises(ContractError, match="never overwritten"):
+        write(uid="another")
+
+
+@pytest.fixture
+def verdict(a_training, tmp_path):
+    """Checks the output of a model of 4,000 bytes, and returns the result."""
+    folder = a_training().begin({"w": np.ones(1000, np.float32)})
+    (tmp_path / "volume").mkdir()
+    return lambda **changes: (
+        check.check_output(
+            a_task(folder, check=True, **changes), folder.parent, tmp_path / "volume", None
+        ).result
+    )
+
+
+@pytest.mark.parametrize("is_bucket", [False, True])
+def test_a_check_leaves_nothing_behind(verdict, tmp_path, request, is_bucket):
+    if is_bucket:
+        request.getfixturevalue("without_renames")
+    assert verdict(model=None) == {"verdict": "OutputChecked"}
+    assert verdict().keys() == {"verdict", "digest"}
+    assert not list((tmp_path / "volume").iterdir())
+
+
+@pytest.mark.parametrize(
+    ("file", "changes", "reason"),
+    [
+        ("team/digits/notes.txt", {"model": None}, "OutputExists"),
+        ("team", {"model": None}, "OutputFailed"),
+        ("other", {"merge": True}, "OutputFailed"),
+    ],
+)
+def test_a_check_fails_as_the_export_would(verdict, tmp_path, file, changes, reason):
+    (tmp_path / "volume" / file).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / "volume" / file).write_text("mine")
+    with pytest.raises(ContractError) as caught:
+        verdict(**changes)
+    assert (caught.value.reason, read_all(tmp_path / "volume")) == (reason, {file: b"mine"})
+
+
+def test_a_large_model_blocks_only_if_it_can_never_fit(verdict, monkeypatch):
+    def set_space(total, free):
+        usage = type(shutil.disk_usage("/"))(total, total - free, free)
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+
+    monkeypatch.setattr(check, "TRIAL_BYTES", 0)
+    set_space(4000, 3999)
+    assert verdict()["verdict"] == "OutputMayNotFit"
+    assert verdict(dtype="bf16")["verdict"] == "OutputChecked"
+    set_space(0, 0)
+    assert verdict()["verdict"] == "OutputChecked"
+    set_space(3999, 3999)
+    with pytest.raises(ExchangeError) as caught:
+        verdict()
+    assert caught.value.reason == "OutputFull"
+
+
+@pytest.mark.parametrize(("claim", "cure"), [("/output", "spec.trainer.image"), ("/x", "pip")])
+def test_a_merge_without_torch_names_the_cure_for_its_machine(a_training, monkeypatch, claim, cure):
+    folder = a_training().begin({"w": np.ones(3, np.float32)})
+    monkeypatch.setitem(sys.modules, "torch", None)
+    environment = {contract.TASK_ENV: contract.encode_task(a_task(folder, merge=True, check=True))}
+    environment |= {contract.ROOT_ENV: str(folder.parent), contract.OUTPUT_ENV: claim}
+    with pytest.raises(ContractError, match=cure):
+        program.run_task(environment)
+
+
+@pytest.mark.thorough
+def test_a_merge_is_tried_if_it_is_small_and_else_estimated(a_training, tmp_path, monkeypatch):
+    monkeypatch.setenv(contract.BASE_ENV, str(tmp_path / "base"))
+    folder = train(a_training(), adapt(base := a_checkpoint(tmp_path / "base")), tmp_path)
+    task, claim = a_task(folder, merge=True, check=True), tmp_path / "volume"
+    claim.mkdir()
+
+    def find_verdict(base):
+        return check.check_output(task, folder.parent, claim, base and str(base)).result["verdict"]
+
+    assert find_verdict(base) == "OutputChecked"
+    with pytest.raises(ContractError, match="names no base model"):
+        find_verdict(None)
+    assert find_verdict("org/not-here") == "OutputUnchecked"
+    monkeypatch.setattr(check, "TRIAL_BYTES", 0)
+    assert find_verdict(base) == "OutputChecked"
+    monkeypatch.setattr(merge_check, "_read_host_memory", lambda: 200 << 20)
+    assert find_verdict(base) == "OutputMayLackMemory"
+    assert not list(claim.iterdir())
+
+
+@pytest.mark.release
+def test_the_image_of_0_5_refuses_the_check_and_still_merges(a_training, tmp_path, monkeypatch):
+    monkeypatch.setenv(contract.BASE_ENV, str(tmp_path / "base"))
+    folder = train(a_training(), adapt(a_checkpoint(tmp_path / "base")), tmp_path)
+    claim, message = tmp_path / "volume", tmp_path / "message"
+    environment = os.environ | {
+        "PYTHONPATH": unpack_release("a507ba2c", tmp_path / "released"),
+        contract.ROOT_ENV: str(folder.parent),
+        contract.OUTPUT_ENV: str(claim),
+        contract.MESSAGE_ENV: str(message),
+    }
+
+    def run(**changes) -> str:
+        task = {contract.TASK_ENV: contract.encode_task(a_task(folder, merge=True, **changes))}
+        command = [sys.executable, "-P", "-m", "fedtrain.output"]
+        subprocess.run(command, env=environment | task, timeout=300, check=False)
+        return json.loads(message.read_text())["reason"]
+
+    assert [run(check=True, model=None), run(check=True)] == ["BadTask"] * 2
+    assert not claim.exists()
+    assert run() == "Written"
+    assert (claim / "team/digits/config.json").exists()

@@ -1,6 +1,9 @@
 """Tests the choice of nodes in situations that a played cluster cannot bring about reliably."""
 
+import pytest
+
 from fedoperator.resources import placement, volume_conflicts
+from fedoperator.rounds.observed import Problem
 
 
 def a_waiting_pod(name, node):
@@ -27,3 +30,37 @@ def test_a_volume_is_bound_where_at_least_one_trainer_can_run():
     terms = required["nodeSelectorTerms"]
     found = [(t["matchExpressions"][0]["values"], t["matchFields"][0]["values"]) for t in terms]
     assert found == [(["a"], ["n1"]), (["b"], ["n1"])]
+
+
+@pytest.mark.parametrize("limits", [{}, {"nvidia.com/gpu": 1}])
+def test_the_outputs_node_counts_less_than_the_datas_and_only_with_the_trainers_gpus(limits):
+    pod = {}
+    placement.prefer_nodes(pod, ["a"])
+    placement.prefer_output_node(pod, "b", [{"containers": [{"resources": {"limits": limits}}]}])
+    ((data, *output),) = pod["affinity"]["nodeAffinity"].values()
+    assert 0 < sum(term["weight"] for term in output) < data["weight"]
+    assert {"matchExpressions" in term["preference"] for term in output} == {bool(limits)}
+
+
+@pytest.mark.parametrize(
+    ("nodes", "other", "reason"),
+    [
+        ("ab", "had untolerated taint", "VolumeNodeConflict"),
+        ("ab", "Insufficient memory", "Unschedulable"),
+        ("aa", "were unschedulable", "Unschedulable"),
+        ("a", "were unschedulable", "Unschedulable"),
+    ],
+)
+def test_only_volumes_on_different_nodes_are_a_conflict_for_the_output(nodes, other, reason):
+    single = [
+        {
+            "metadata": {"name": name, "annotations": {"volume.kubernetes.io/selected-node": node}},
+            "spec": {"volumeName": name},
+        }
+        for name, node in zip(("models", "exchange"), nodes, strict=False)
+    ]
+    pod = {"metadata": {"labels": {"fedtrain.dev/role": "output"}}, "spec": {}}
+    text = f"0/3 nodes are available: 1 {other}, 2 node(s) had volume node affinity conflict"
+    problem = Problem(reason="Unschedulable", message=text)
+    found = volume_conflicts.explain_unschedulable(problem, pod, single, [])
+    assert (found.reason, "spec.output.claimName" in found.message) == (reason, True)

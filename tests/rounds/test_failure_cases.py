@@ -24,7 +24,7 @@ def at(role: Role) -> SimulatedCluster:
     if role is Role.FETCH:
         cluster = a_cluster(rounds=1, model={"base": {"hub": "org/tiny"}})
     if role is Role.OUTPUT:
-        cluster = a_cluster(rounds=1, output={"claimName": "models"})
+        cluster = a_cluster(rounds=1, output={"claimName": "models"}).in_round(1)
     if role is Role.SCORE:
         cluster.counting = {"north", "south"}
     cluster.settle()

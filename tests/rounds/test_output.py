@@ -24,7 +24,8 @@ MERGED = {"output": {"claimName": "models", "merge": True}, **ADAPTERS}
 def exporting(cluster):
     """Let all tasks succeed until the output has a Job, and return that Job's key."""
     for _ in range(100):
-        if found := cluster.settle().active_tasks(Role.OUTPUT):
+        found = cluster.settle().active_tasks(Role.OUTPUT)
+        if found and cluster.training.status.output is not None:
             return found[0]
         cluster.succeed_all().advance_time(seconds=1)
     raise AssertionError(f"no output begins: {cluster.training.status}")
@@ -83,7 +84,7 @@ def test_a_full_volume_stays_blocked_through_its_retries_and_uses_up_none():
         cluster.settle().advance_time(minutes=5)
         status = cluster.settle().training.status
         assert (status.phase, status.reason) == ("Blocked", "OutputFull")
-    assert sum(key.role is Role.OUTPUT for key in cluster.jobs) == 11
+    assert sum(key.role is Role.OUTPUT and key.round == 1 for key in cluster.jobs) == 11
     assert cluster.run_to_end().training.status.phase == "Succeeded"
     assert cluster.round().status.output.failures == 0
 
@@ -135,7 +136,7 @@ def test_a_crash_as_the_output_begins_changes_nothing(writes):
     cluster.succeed(*cluster.active_tasks(Role.AGGREGATE))
     cluster.reconcile(crash_after=writes)
     assert cluster.run_to_end().training.status.phase == "Succeeded"
-    assert [key.attempt for key in cluster.created if key.role is Role.OUTPUT] == [1]
+    assert [key.attempt for key in cluster.created if key.role is Role.OUTPUT and key.round] == [1]
 
 
 def render(**spec) -> dict:

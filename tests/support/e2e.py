@@ -152,6 +152,16 @@ def find_folder(claim: str) -> pathlib.Path:
     return provisioner.find_folder(stack.get("pv", volume))
 
 
+@contextlib.contextmanager
+def as_tmpfs(folder: pathlib.Path, size: str) -> Iterator[None]:
+    """Give a volume's folder a size that is enforced, while the context lasts."""
+    shell.run("mount", "-t", "tmpfs", "-o", f"size={size},mode=0777", "tmpfs", folder)
+    try:
+        yield
+    finally:
+        shell.run("umount", "--lazy", folder)
+
+
 def a_federation(name: str, image: str, *, script: str = "plain", **spec: Any) -> dict[str, Any]:
     """A training with three participants and three rounds; keyword arguments replace spec
     fields.

@@ -6230,7 +6230,8 @@ spec:
               output:
                 description: After the last round, a Job writes the global model and its card into
                   a claim, as `fedtrain export` would. The training succeeds only then. You can edit
-                  or remove this until it has.
+                  or remove this until it has. The same Job checks before round 1 whether that will
+                  work.
                 properties:
                   claimName:
                     description: PersistentVolumeClaim in the training's namespace. It cannot be the
@@ -6264,7 +6265,8 @@ spec:
                     - bf16
                     type: string
                   resources:
-                    description: Resources of the Job's pod. Defaults to aggregation.resources.
+                    description: Resources of the Job's pod. Defaults to aggregation.resources, with
+                      at least 1Gi of memory for a merge.
                     properties:
                       requests:
                         maxProperties: 16
@@ -8251,13 +8253,14 @@ spec:
                 description: When the training succeeded or failed.
               conditions:
                 description: Conditions of the types Complete, Failed, Suspended and Blocked. For
-                  Flux, a failed training also has Stalled, and a blocked one Reconciling.
+                  Flux, a failed training also has Stalled, and a blocked one Reconciling. OutputWarning
+                  has the doubts that the check of spec.output had before round 1.
                 items:
                   description: A Kubernetes condition (KEP-1623).
                   properties:
                     type:
-                      description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled
-                        or Reconciling.'
+                      description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
+                        Reconciling or OutputWarning.'
                       maxLength: 253
                       minLength: 1
                       title: text
@@ -8829,8 +8832,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -8944,8 +8947,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -9063,8 +9066,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -9176,8 +9179,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -9313,8 +9316,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -9427,8 +9430,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -9557,8 +9560,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.
@@ -9745,8 +9748,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -9958,8 +9961,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -10144,8 +10147,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -10262,8 +10265,8 @@ spec:
                       format: date-time
                       type: string
                       description: When the next attempt of the task starts. For a task that waits
-                        for an absent site and that the training cannot do without, when the round
-                        gives up on it.
+                        for an absent site and that the training cannot do without, or for the check
+                        of spec.output, when the round gives up on it.
                     samples:
                       type: integer
                       description: Number of samples that the participant reported, in the unit of
@@ -10331,7 +10334,7 @@ spec:
                 x-kubernetes-list-type: atomic
               output:
                 description: The task that writes the final model to the claim of spec.output, in
-                  the last round.
+                  the last round. In round 0, it only checks whether that will work.
                 properties:
                   name:
                     description: Name of the participant that does the task; empty for the preparation
@@ -10393,8 +10396,8 @@ spec:
                     format: date-time
                     type: string
                     description: When the next attempt of the task starts. For a task that waits for
-                      an absent site and that the training cannot do without, when the round gives
-                      up on it.
+                      an absent site and that the training cannot do without, or for the check of
+                      spec.output, when the round gives up on it.
                   samples:
                     type: integer
                     description: Number of samples that the participant reported, in the unit of spec.weight.

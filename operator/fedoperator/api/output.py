@@ -11,7 +11,8 @@ from fedoperator.api.trainer import Resources
 
 class Output(Model):
     """After the last round, a Job writes the global model and its card into a claim, as `fedtrain
-    export` would. The training succeeds only then. You can edit or remove this until it has."""
+    export` would. The training succeeds only then. You can edit or remove this until it has. The
+    same Job checks before round 1 whether that will work."""
 
     claim_name: ObjectName
     """PersistentVolumeClaim in the training's namespace. It cannot be the exchange volume, or a
@@ -30,4 +31,5 @@ class Output(Model):
     """Type of the tensors in the output."""
 
     resources: Resources | None = None
-    """Resources of the Job's pod. Defaults to aggregation.resources."""
+    """Resources of the Job's pod. Defaults to aggregation.resources, with at least 1Gi of memory
+    for a merge."""

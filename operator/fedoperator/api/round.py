@@ -78,7 +78,8 @@ class TaskStatus(StatusModel):
 
     not_before: datetime | None = None
     """When the next attempt of the task starts. For a task that waits for an absent site and that
-    the training cannot do without, when the round gives up on it."""
+    the training cannot do without, or for the check of spec.output, when the round gives up
+    on it."""
 
     samples: int | None = None
     """Number of samples that the participant reported, in the unit of spec.weight. It is absent
@@ -499,7 +500,8 @@ class RoundStatus(StatusModel):
     """The tasks that add up the counts of `evaluation`, `personalization` and `alone`."""
 
     output: TaskStatus | None = None
-    """The task that writes the final model to the claim of spec.output, in the last round."""
+    """The task that writes the final model to the claim of spec.output, in the last round. In
+    round 0, it only checks whether that will work."""
 
     accepted: ShortText = ""
     """Number of accepted updates and of invited participants, like 2/3."""

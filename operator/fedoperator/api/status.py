@@ -356,7 +356,8 @@ class TrainingStatus(StatusModel):
         ),
     ] = []
     """Conditions of the types Complete, Failed, Suspended and Blocked. For Flux, a failed
-    training also has Stalled, and a blocked one Reconciling."""
+    training also has Stalled, and a blocked one Reconciling. OutputWarning has the doubts that the
+    check of spec.output had before round 1."""
 
     @property
     def metrics_note(self) -> str:

@@ -57,8 +57,15 @@ class JobPlacement:
             earlier, model = self._training.status.earlier, self._training.spec.model
             source = earlier.claim_name if earlier else model.imported_claim
             names = [*filter(None, [source]), *self._users][:MAX_HINTS]
-            disks = filter(claims.is_single_node, await self._tracker.read_claims(names))
-            placement.prefer_nodes(pod, filter(None, map(claims.get_selected_node, disks)))
+            placement.prefer_nodes(pod, await self._find_nodes(names))
+            if (output := self._training.spec.output) is not None:
+                for node in await self._find_nodes([output.claim_name]):
+                    placement.prefer_output_node(pod, node, self._trainers)
+
+    async def _find_nodes(self, names: list[str]) -> list[str]:
+        """The nodes for which the disks among these claims were made."""
+        disks = filter(claims.is_single_node, await self._tracker.read_claims(names))
+        return list(filter(None, map(claims.get_selected_node, disks)))
 
     @cached_property
     def _trainers(self) -> list[Object]:

@@ -256,8 +256,8 @@ class Runner:
         """Number of the round before which all FederatedRounds are deleted."""
         self._blocked_since: float | None = None
         self._watching_since = self._decided_at = datetime.now(UTC)
-        self._has_tried = False
-        """Whether this run has started real work, so that earlier failures don't end it."""
+        self._tried: set[Role] = set()
+        """The kinds of work that this run has started, so that earlier failures don't end it."""
         self.apply_edits: Callable[[Training], Training] = lambda training: training
         """Returns the training with the changes that its file may get while it runs."""
         self.takes_turns = False
@@ -389,7 +389,7 @@ class Runner:
         self._print_events(plan)
         for workload in plan.create:
             self._executor.create(workload)
-            self._has_tried |= workload.key.role is not Role.PREPARE
+            self._tried.add(workload.key.role)
         self._executor.dispatch_tasks(plan)
         for child in plan.delete:
             self._executor.delete(child)
@@ -454,7 +454,7 @@ class Runner:
         current = self._get_round(status.round)
         if current is not None and training_status.is_trying_again(current.status):
             return None
-        is_stuck = self._is_refused() or (self._has_tried and self._is_unrecoverable())
+        is_stuck = self._is_refused() or self._is_unrecoverable()
         unrecoverable = is_stuck and not self._is_listening
         timeout = math.inf if give_up_after is None else give_up_after.total_seconds()
         if time.monotonic() - self._blocked_since < (0.0 if unrecoverable else timeout):
@@ -476,8 +476,11 @@ class Runner:
         if record is None:
             return False
         status = record.status
-        if status.output is not None:
-            return status.output.state == "Retrying" and status.output.failure == Failure.CONTRACT
+        output = status.output
+        if output and output.state == "Retrying" and output.failure == Failure.CONTRACT:
+            return Role.OUTPUT in self._tried
+        if self._training.status.output is not None or self._tried <= {Role.PREPARE, Role.OUTPUT}:
+            return False
         task = status.aggregation
         if task and task.state == "Retrying" and task.reason in _STRATEGY_REASONS:
             return True

@@ -47,6 +47,8 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
         remedy = (
             f"to continue it, use a different name and --out, and set spec.model.from to {name}"
         )
+        if old.spec.output != spec.output:
+            remedy += "; to write its model in another way, use `fedtrain export`"
         raise UsageError(f"--out already contains training {name}, which {end}; {remedy}")
     return old.model_copy(update={"spec": spec, "generation": old.generation + 1})
 

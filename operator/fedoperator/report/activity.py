@@ -190,6 +190,8 @@ def _group_open(records: Sequence[FederatedRound]) -> dict[tuple[int, Role], lis
 def _describe_work(training: Training, number: int, role: Role, tasks: list[TaskStatus]) -> str:
     first = "the model" if training.spec.only_evaluates else "the initial model"
     text = _WORK[role].format(model=f"the model of round {number}" if number else first)
+    if role is Role.OUTPUT and training.status.output is None:
+        text = "checking the output"
     if len(tasks) > 1:
         text += f", {sum(task.state == 'Reported' for task in tasks)} of {len(tasks)} done"
         lost = sum(task.is_lost for task in tasks)

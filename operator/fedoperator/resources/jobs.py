@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from fedoperator.api import API_VERSION
 from fedoperator.api import training as training_api
 from fedoperator.api.base import parse_duration
-from fedoperator.api.field_types import SCRATCH_PATH
+from fedoperator.api.field_types import SCRATCH_PATH, parse_quantity
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.scheduling import QUEUE_LABEL
-from fedoperator.api.trainer import TrainerFields, count_gpus
+from fedoperator.api.trainer import Resources, TrainerFields, count_gpus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import network_policies, pod_settings, volumes
@@ -40,6 +40,9 @@ from fedtrain.contract import Exit, Role
 
 RENDEZVOUS_PORT = 29500
 """Port of the torchrun rendezvous; the default of PyTorch."""
+
+MERGE_MEMORY = "1Gi"
+"""The least memory of a merge without output.resources."""
 
 REMOTE_SCHEDULING_GATE = "fedtrain.dev/at-a-site"
 
@@ -379,11 +382,24 @@ def choose_resources(workload: Workload, defaults: PodDefaults = BUILT_IN) -> Ob
     spec = workload.training.spec
     own = (workload.trainer or spec.aggregation).resources
     if workload.key.role is Role.OUTPUT and spec.output is not None:
+        if spec.output.merge:
+            own = _add_merge_memory(own or defaults.aggregation_resources)
         own = spec.output.resources or own
     if own is not None:
         return own.to_dict()
     runs_own_code = workload.trainer is None or workload.key.role is Role.OPEN
     return defaults.aggregation_resources.to_dict() if runs_own_code else None
+
+
+def _add_merge_memory(resources: Resources) -> Resources:
+    """The aggregator's resources, with at least the memory that a merge's libraries take."""
+    requests, limits = dict(resources.requests or {}), dict(resources.limits or {})
+    for amounts in (requests, limits):
+        if "memory" in amounts:
+            amounts["memory"] = max(amounts["memory"], MERGE_MEMORY, key=parse_quantity)
+    if "memory" not in requests | limits:
+        requests["memory"] = MERGE_MEMORY
+    return Resources(requests=requests or None, limits=limits or None)
 
 
 def _container(

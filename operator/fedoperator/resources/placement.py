@@ -82,9 +82,22 @@ def follow_trainers(pod: Object, trainers: Sequence[View]) -> None:
     if common not in selectors:
         terms = list(map(_match_labels, selectors))
         _get_affinity(pod, "nodeAffinity")[_REQUIRED] = {"nodeSelectorTerms": terms}
-    if any("gpu" in device for trainer in trainers for device in _list_devices(trainer)):
-        for label in _GPU_LABELS:
-            _prefer(pod, 1, {"matchExpressions": [{"key": label, "operator": "Exists"}]})
+    for term in _match_gpu_nodes(trainers):
+        _prefer(pod, 1, term)
+
+
+def prefer_output_node(pod: Object, node: str, trainers: Sequence[View]) -> None:
+    """Prefer the node of the output's disk, but less than those of `prefer_nodes`. Trainers with
+    GPUs could never reach an exchange on a node without any, so it must then have some."""
+    for term in _match_gpu_nodes(trainers) or [{}]:
+        _prefer(pod, 10, {**term, "matchFields": [_match_node(node)]})
+
+
+def _match_gpu_nodes(trainers: Sequence[View]) -> list[Object]:
+    """The terms of which a node with GPUs meets one, if the pods `trainers` need any."""
+    if not any("gpu" in device for trainer in trainers for device in _list_devices(trainer)):
+        return []
+    return [{"matchExpressions": [{"key": label, "operator": "Exists"}]} for label in _GPU_LABELS]
 
 
 def prefer_nodes(pod: Object, nodes: Iterable[str]) -> None:

@@ -4,9 +4,10 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 
 from fedoperator.resources import claims, placement, pod_events
-from fedoperator.resources.labels import is_resident
-from fedoperator.resources.metadata import View
-from fedoperator.rounds.observed import Problem
+from fedoperator.resources.labels import ROLE_LABEL, is_resident
+from fedoperator.resources.metadata import View, get_label
+from fedoperator.rounds.observed import VOLUME_CONFLICT, Problem
+from fedtrain.contract import Role
 
 MULTI_ATTACH = "MultiAttach"
 """Reason of an attempt that is repeated on another node, because of where its volume is."""
@@ -78,6 +79,15 @@ def explain_unschedulable(
     if not bound or not is_tied:
         return problem
     is_full = re.search("Insufficient|Too many pods", problem.message) is not None
+    places = ", ".join(_describe_place(claim, pods) for claim in bound)
+    cause = re.split(r"\. (?:no new claims|preemption:)", problem.message)[0].rstrip(".")
+    start = f"the pod must run where its ReadWriteOnce claims are: {places}. {cause}"
+    if get_label(pod, ROLE_LABEL) == Role.OUTPUT:
+        cure = "set spec.output.claimName to a new claim, or to a ReadWriteMany one"
+        if not is_full and _are_apart(pod, bound):
+            return Problem(reason=VOLUME_CONFLICT, message=f"{start}. To cure this, {cure}")
+        wait = "lower spec.output.resources" if is_full else "check that node's state"
+        return Problem(reason=problem.reason, message=f"{start}. If this lasts, {wait}, or {cure}")
     remedy = "check that node's state, trainer.nodeSelector and trainer.tolerations"
     if is_full:
         remedy = "lower trainer.resources"
@@ -87,15 +97,20 @@ def explain_unschedulable(
         if component := placement.CHART_CLAIMS.get(claim["metadata"]["name"]):
             key = "nodeSelector" if component == "agent" else f"{component}.nodeSelector"
             remedy += f"; the chart's {key} places the {component}, and so its volume"
-    places = ", ".join(_describe_place(claim, pods) for claim in bound)
-    cause = re.split(r"\. (?:no new claims|preemption:)", problem.message)[0].rstrip(".")
     message = (
-        f"the pod must run where its ReadWriteOnce claims are: {places}. {cause}. To run it there, "
-        f"{remedy}. If it is the wrong node, set trainer.nodeSelector, and create the training and "
-        f"its claims again, unless they hold results or a ledger; {claims.describe_sharing(bound)}"
+        f"{start}. To run it there, {remedy}. If it is the wrong node, set trainer.nodeSelector, "
+        "and create the training and its claims again, unless they hold results or a ledger; "
+        f"{claims.describe_sharing(bound)}"
     )
     # On a full node, the pod may still get its turn.
-    return Problem(reason=problem.reason if is_full else "VolumeNodeConflict", message=message)
+    return Problem(reason=problem.reason if is_full else VOLUME_CONFLICT, message=message)
+
+
+def _are_apart(pod: View, bound: Sequence[View]) -> bool:
+    """Whether the volumes of a pod that has no node stay on different nodes, as far as their claims
+    tell. A node that the pod requires has a volume that is only attached there, and may move."""
+    nodes = {claims.get_selected_node(claim) or claim["metadata"]["name"] for claim in bound}
+    return len(nodes) > 1 and not placement.list_required_nodes(pod["spec"])
 
 
 def _describe_place(claim: View, pods: Sequence[View]) -> str:

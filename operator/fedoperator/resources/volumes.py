@@ -62,7 +62,9 @@ def _required_volumes(workload: Workload) -> tuple[list[Object], list[Object]]:
             mounts.append({"name": "ca", "mountPath": contract.FETCH_CA_MOUNT, "readOnly": True})
         return volumes, mounts
     if isinstance(workload.task, contract.OutputTask):
-        exchange(workload.task.model.path, read_only=True)
+        # A check without a model needs the volume too, to find out whether a node has both.
+        model = workload.task.model
+        exchange("global/0" if model is None else model.path, read_only=True)
         volumes.append(
             {"name": "output", "persistentVolumeClaim": {"claimName": workload.task.claim}}
         )

@@ -23,6 +23,7 @@ from fedoperator.rounds import (
     kept_failures,
     model_fetch,
     output,
+    output_check,
     personalization,
     phases,
     privacy_budget,
@@ -135,7 +136,8 @@ def _advance_rounds(context: Context, rounds: Rounds) -> Rounds:
     rounds = dict(rounds)
     while True:
         number = max(rounds)
-        rounds[number] = current = phases.advance_round(context, rounds[number])
+        current = phases.advance_round(context, rounds[number])
+        rounds[number] = current = output_check.advance(context, rounds[number], current)
         if (previous := rounds.get(number - 1)) is not None:
             # If the previous model may remain the last one, evaluate it now, because later
             # reconciliations no longer read its round.
@@ -163,7 +165,7 @@ def _compute_status(context: Context, rounds: Rounds) -> tuple[TrainingStatus, R
     if status.terminal:
         rounds = {n: phases.drop_unfinished(context.training, rnd) for n, rnd in rounds.items()}
         status = training_status.build(context, rounds)  # dropping tasks changes its counts
-    return status, rounds
+    return output_check.update_status(context, status, rounds), rounds
 
 
 def _finalize_rounds(

@@ -13,6 +13,7 @@ from fedoperator.rounds import (
     absence,
     deadline,
     initial_model,
+    output_check,
     privacy_budget,
     quarantine,
     queueing,
@@ -43,6 +44,7 @@ def build_events(
             found.append(Event(reason=score_warnings.REASON, message=text, warning=True))
     found.extend(_direction_events(spec, before, after))
     found.extend(queueing.list_events(spec, before, after))
+    found.extend(output_check.list_events(before, after))
     if before.output is not None and after.observed_generation != before.observed_generation:
         text = "the rounds have ended, so an edit can change only how spec.output is written"
         found.append(Event(reason="RoundsEnded", message=text))
@@ -79,7 +81,11 @@ def build_late_edit_event(name: str, status: TrainingStatus) -> Event:
     """The warning about an edit of a finished training."""
     remedy = "delete it and apply it again"
     if status.phase == "Succeeded":
-        remedy = f"create a new training with spec.model.from: {name}"
+        remedy = (
+            f"create a new training with spec.model.from: {name}. To write the model with another "
+            "spec.output, give that training rounds: 0, which needs an evaluation, or else run "
+            f"`fedtrain export {name} OUT`"
+        )
     message = (
         f"the training has {status.phase.lower()}, so edits other than of spec.shareResult and "
         f"spec.history have no effect; to train more, {remedy}"

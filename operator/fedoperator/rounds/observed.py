@@ -28,6 +28,9 @@ QUEUED = "Queued"
 INADMISSIBLE = "Inadmissible"
 """Reason of a task whose Job Kueue cannot admit, for example because its queue does not exist."""
 
+VOLUME_CONFLICT = "VolumeNodeConflict"
+"""Reason of a task whose pod cannot run where its ReadWriteOnce volumes are."""
+
 LACKING_ROOM = ("Unschedulable", "FailedCreate")
 """Reasons of pods that wait for a node or a quota, which other pods may free when they end."""
 

@@ -29,6 +29,8 @@ def advance(context: Context, rnd: FederatedRound) -> FederatedRound:
         return rnd.with_status(output=task)
     if task is None:
         task = TaskStatus()
+    elif rnd.spec.round == 0 and context.training.status.output is None:
+        task = retry.reinvite(task)  # so far it was the check, which writes nothing
     elif context.spec_changed:
         # The earlier attempt may write to another place. If it does not, this one finds its files.
         task = retry.next_attempt(task)

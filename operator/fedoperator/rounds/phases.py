@@ -27,6 +27,7 @@ from fedoperator.rounds import (
     initial_model,
     job_results,
     metric_spread,
+    output_check,
     personalization,
     privacy_budget,
     quarantine,
@@ -111,6 +112,8 @@ def can_begin_next(context: Context, rounds: Rounds) -> bool:
     if abandonment.find_failure(training, rounds) or abandonment.find_blocker(training, rounds):
         return False
     if current.spec.round == 0 and readiness.find_blocker(context):
+        return False
+    if output_check.is_pending(current):
         return False
     previous = rounds.get(current.spec.round - 1)
     awaited = [previous, current if training.spec.stop is not None else None]
@@ -237,7 +240,7 @@ def drop_unfinished(training: Training, rnd: FederatedRound) -> FederatedRound:
     """Drop all unfinished tasks of a round once the rounds have ended, except for the output."""
 
     def drop(role: Role, task: TaskStatus) -> TaskStatus:
-        if not task.is_open or role is Role.OUTPUT:
+        if not task.is_open or (role is Role.OUTPUT and not output_check.is_pending(rnd)):
             return task
         return task.with_state("Dropped", quorum.TRAINING_OVER, "the training is over")
 

@@ -194,7 +194,8 @@ def build_workload(
 
 def _build_output(training: Training, key: AttemptKey) -> Workload | None:
     output, model = training.spec.output, training.status.global_model
-    if output is None or model is None or training.status.output is None:
+    is_check = training.status.output is None
+    if output is None or (is_check and key.round > 0):
         return None  # after a crash, an edit has let the rounds continue
     settings = RecipeSettings.from_training(training)
     task = contract.OutputTask(
@@ -202,13 +203,14 @@ def _build_output(training: Training, key: AttemptKey) -> Workload | None:
         uid=training.uid,
         round=key.round,
         attempt=key.attempt,
-        model=ModelRef(path=model.folder, digest=model.digest),
+        model=None if model is None else ModelRef(path=model.folder, digest=model.digest),
         claim=output.claim_name,
         path=training.output_path,
         merge=output.merge,
         dtype=output.dtype,
-        card=card_facts.collect(training.without_output(), model.round),
+        card=card_facts.collect(training.without_output(), model.round if model else 0),
         recipe=settings.to_dict() if settings else None,
+        check=is_check or None,
     )
     return Workload(training=training, key=key, task=task, base=training.spec.output_base)
 

@@ -28,7 +28,7 @@ from fedoperator.rounds.observed import (
 )
 from fedoperator.rounds.plan import Event, Plan
 from fedoperator.rounds.workloads import Workload
-from fedtrain.contract import BUDGET_SPENT, PrepareTask, Product, Role
+from fedtrain.contract import BUDGET_SPENT, OUTPUT_CHECKED, PrepareTask, Product, Role
 
 W = TypeVar("W", bound="SimulatedCluster")
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -345,6 +345,8 @@ class SimulatedCluster:
             record = self.rounds[f"digits-{identity.round:05d}"]
             candidates = [(c.name, c.attempt) for c in record.status.candidates]
             return {"digest": _digest(candidates), "verdicts": "." * len(candidates), "reasons": {}}
+        if identity.role is Role.OUTPUT and (task := self.workloads[identity].task).check:
+            return {"verdict": OUTPUT_CHECKED, "digest": task.model and task.model.digest}
         if identity.role in (Role.PREPARE, Role.OUTPUT):
             return {}
         if identity.role is Role.FETCH:

@@ -293,11 +293,14 @@ class OutputTask:
     """A task to export the final model with its card, as `fedtrain export` does.
 
     Attributes:
-        model: the global model to export.
+        model: the global model to export, or None for a check before the initial model exists.
         claim, path: the name of the claim at FEDTRAIN_OUTPUT, and the folder to create there.
         merge, dtype: whether to merge an adapter into its base model, and "fp32" or "bf16".
         card: what the card says about the training.
         recipe: how the recipe read its records, for `fedtrain predict`; None for a script.
+        check: True to find out whether the export would work, and to leave the claim as it is. The
+            result has a `verdict`, which is OutputChecked or the reason of a `warning`, and the
+            model's `digest`. Version 0.5 refuses a task with this field.
     """
 
     role: Role = Role.OUTPUT
@@ -305,13 +308,21 @@ class OutputTask:
     uid: str
     round: int
     attempt: int
-    model: ModelRef
+    model: ModelRef | None
     claim: str
     path: str
     merge: bool
     dtype: str
     card: TrainingFacts
     recipe: Mapping[str, Any] | None = None
+    check: bool | None = None
+
+
+OUTPUT_CHECKED = "OutputChecked"
+"""Verdict of a check of the output that has found nothing to warn about."""
+
+OUTPUT_UNCHECKED = "OutputUnchecked"
+"""Reason of the warning that the output could not be checked."""
 
 
 Task = (
@@ -344,7 +355,7 @@ def parse_task_id(text: str) -> tuple[Role, int, str, int]:
 
 _OMITTED_IF_NONE = frozenset(
     {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
-    | {"download", "shared_noise"}
+    | {"download", "shared_noise", "check"}
 )
 """Optional fields of tasks and receipts that version 0.1 does not know. It rejects unknown fields,
 so they are left out when None, and images with that SDK keep working with a newer operator."""

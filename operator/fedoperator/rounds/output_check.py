@@ -1,0 +1,178 @@
+"""Checks spec.output before round 1, with the Job, image and mounts that will write it.
+
+The check is the task `output` of round 0. Its first attempt runs beside the task `init`, and so has
+no model; a further one has the initial model. Round 1 waits for that. A problem that is certain
+blocks the training, whereas a doubt ends the check and stays in the status as a warning.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import timedelta
+
+from fedoperator.api.base import Condition
+from fedoperator.api.round import FederatedRound, Rounds, TaskStatus
+from fedoperator.api.status import TrainingStatus
+from fedoperator.rounds import exchange_setup, last_failure, retry, training_status
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import VOLUME_CONFLICT, Failure, Problem
+from fedoperator.rounds.plan import Event
+from fedtrain.contract import OUTPUT_CHECKED, OUTPUT_UNCHECKED, Role
+
+CONDITION = "OutputWarning"
+PATIENCE = timedelta(minutes=5)
+"""How long round 1 waits for the check's pod to start."""
+
+_OVER_LIMIT = ("OOMKilled", "Evicted")
+_REMOVED = "Removed"
+
+
+def advance(context: Context, before: FederatedRound, rnd: FederatedRound) -> FederatedRound:
+    """Bring the check up to date in the newest round, which was `before` until its phase ended."""
+    spec, task = context.spec, rnd.status.output
+    if rnd.spec.round != 0 or spec.only_evaluates or rnd.status.phase == "Preparing":
+        return rnd
+    if spec.output is None:
+        if task is not None:
+            task = task.with_state("Dropped", _REMOVED, "spec.output was removed")
+        return rnd.with_status(output=task)
+    if task is None:
+        if before.status.phase != "Preparing":  # it began without an output, or before the check
+            return rnd
+        task = retry.start(exchange_setup.find_orphan(context, Role.OUTPUT, 0))
+    elif context.spec_changed and not _is_new(task):
+        task = retry.reinvite(task)
+    task = _continue_task(context, task, has_model=rnd.status.global_model is not None)
+    if spec.suspend and task.is_live:
+        task = task.with_state("Suspended", started_at=None)
+    return rnd.with_status(output=task)
+
+
+def is_pending(rnd: FederatedRound) -> bool:
+    """Whether the next round must wait for the check."""
+    return rnd.spec.round == 0 and rnd.status.output is not None and rnd.status.output.is_open
+
+
+def _is_new(task: TaskStatus) -> bool:
+    """Whether the attempt has begun in this reconciliation, and so has no time limit yet."""
+    return task.state == "Invited" and task.not_before is None
+
+
+def _continue_task(context: Context, task: TaskStatus, *, has_model: bool) -> TaskStatus:
+    if task.state == "Reported" and not task.reason:
+        task = _record_result(context, task)
+    if task.state == "Reported" and task.digest is None and has_model:
+        task = TaskStatus(attempt=task.attempt + 1)
+    if _is_new(task):
+        return task.replace(not_before=context.now + PATIENCE)
+    # Until the initial model exists, waiting for a pod delays nothing.
+    if task.state == "Invited" and has_model:
+        return _limit_wait(context, task)
+    return _limit_retries(context, task) if task.state == "Retrying" else task
+
+
+def _record_result(context: Context, task: TaskStatus) -> TaskStatus:
+    result = context.find_result(Role.OUTPUT, 0, task)
+    reason = result.get("verdict")
+    if not isinstance(reason, str) or not reason.isalnum():
+        return _give_up(task, "its pod's result was lost")
+    return task.with_state("Reported", reason[:80], str(result.get("warning", "")))
+
+
+def _limit_wait(context: Context, task: TaskStatus) -> TaskStatus:
+    if task.reason == "ClaimMissing":
+        return _give_up(task, f"{task.message} before the last round ends")
+    assert task.not_before is not None, "every attempt gets a time limit as it begins"
+    if task.reason == VOLUME_CONFLICT or context.now < task.not_before:
+        return task
+    cause = f": {task.message}" if task.message else ""
+    return _give_up(task, f"its pod did not start within five minutes{cause}")
+
+
+def _limit_retries(context: Context, task: TaskStatus) -> TaskStatus:
+    if task.reason == "BadTask":
+        return _give_up(task, "fedtrain in its image is older than 0.6.0")
+    if _is_doubtful(task) and task.failures > context.spec.retries:
+        return _give_up(task, task.message or task.reason)
+    return task
+
+
+def _is_doubtful(task: TaskStatus) -> bool:
+    """Whether the last attempt failed in a way that may say nothing about the output."""
+    reason = last_failure.parse(task.last_failure).reason
+    return task.failure == Failure.COUNTED and reason not in _OVER_LIMIT
+
+
+def _give_up(task: TaskStatus, cause: str) -> TaskStatus:
+    message = f"not checked, because {cause}"
+    return task.with_state("Dropped", OUTPUT_UNCHECKED, message, not_before=None)
+
+
+def update_status(context: Context, status: TrainingStatus, rounds: Rounds) -> TrainingStatus:
+    """Add to the new status of the rounds what the check has found."""
+    if status.terminal or context.spec.output is None:
+        return status
+    newest = rounds[max(rounds)]
+    if is_pending(newest) and status.phase not in ("Blocked", "Suspended"):
+        status = _describe_wait(context, status, newest)
+    warning = _find_warning(context, rounds)
+    if warning is None:
+        return status
+    # An edit may have cured it, so from then on only the condition shows it.
+    if not status.reason and warning.observed_generation == context.training.generation:
+        status = status.replace(reason=warning.reason, message=warning.message)
+    return status.replace(conditions=[*status.conditions, warning])
+
+
+def _describe_wait(context: Context, status: TrainingStatus, rnd: FederatedRound) -> TrainingStatus:
+    task = rnd.status.output
+    assert task is not None, "the check is pending"
+    if (obstacle := _find_obstacle(context, task)) is not None:
+        problem = replace(obstacle, message=f"spec.output: {obstacle.message}")
+        return training_status.set_phase(context, status, "Blocked", problem)
+    if status.reason or not (rnd.status.is_over or task.reason):
+        return status
+    cause = f": {task.message}" if task.message else ""
+    problem = Problem(reason="CheckingOutput", message=f"checking spec.output{cause}")
+    phase = "Initialising" if status.phase == "Training" else status.phase
+    return training_status.set_phase(context, status, phase, problem)
+
+
+def _find_obstacle(context: Context, task: TaskStatus) -> Problem | None:
+    if task.state == "Invited" and task.reason:
+        is_certain = task.reason == VOLUME_CONFLICT
+    else:
+        is_certain = not _is_doubtful(task)
+    if not is_certain:
+        return None
+    return training_status.find_obstacle(context.training, Role.OUTPUT, task)
+
+
+def _find_warning(context: Context, rounds: Rounds) -> Condition | None:
+    """The warning of the last attempt that ended. The status keeps it after round 0 is gone."""
+    old = _get_warning(context.training.status)
+    task = rounds[0].status.output if 0 in rounds else None
+    if task is None or task.is_open:
+        return old
+    if task.reason in (OUTPUT_CHECKED, _REMOVED):
+        return None
+    message = f"spec.output: {task.message}"[:2048]
+    if old is not None and (old.reason, old.message) == (task.reason, message):
+        return old
+    return Condition(
+        type=CONDITION,
+        status="True",
+        reason=task.reason,
+        message=message,
+        last_transition_time=context.now,
+        observed_generation=context.training.generation,
+    )
+
+
+def _get_warning(status: TrainingStatus) -> Condition | None:
+    return next((one for one in status.conditions if one.type == CONDITION), None)
+
+
+def list_events(before: TrainingStatus, after: TrainingStatus) -> Iterator[Event]:
+    old, new = _get_warning(before), _get_warning(after)
+    if new is not None and (old is None or old.reason != new.reason):
+        yield Event(reason=new.reason, message=new.message, warning=True)
