@@ -156,3 +156,19 @@ def test_a_run_of_a_released_version_continues_with_its_own_hash_algorithm(tmp_p
     )
     schemas = [(folder / contract.SCHEMA_FILE).read_text() for folder in models]
     assert [contract.find_reading(text) for text in schemas] == [1, contract.READING]
+
+
+@pytest.mark.thorough
+def test_the_folder_of_a_training_that_no_longer_exists_stands_for_its_last_model(tmp_path):
+    """This is how a restored training goes on. Bare tensors would lose the frozen factors."""
+    spec = an_adapter(tmp_path, "FrozenA") | {"rounds": 2}
+    assert train(tmp_path, "first", spec)[0] == 0
+    (folder,) = tmp_path.glob("runs/first-out/exchange/first-*")
+    spec["model"] |= {"claimName": "old", "path": f"{folder.name}/global"}
+    code, said = train(tmp_path, "second", spec | {"rounds": 1}, f"--claim=old={folder.parent}")
+    assert code == 0, said
+    np.testing.assert_equal(load_model(tmp_path, "second", 0), load_model(tmp_path, "first", 2))
+    first, second = (
+        RunDir(tmp_path / f"runs/{name}-out").read_training().status for name in ("first", "second")
+    )
+    assert second.global_model.base_model == first.global_model.base_model is not None

@@ -12,7 +12,10 @@ from fedtrain import contract
 Rank = Annotated[int, Field(ge=1, le=4096, title="rank")]
 
 USE_FROM = "to continue an earlier training, name it in model.from instead"
-_IMPORTS = "(has(self.model.claimName) && !has(self.model.from))"
+_IMPORTS = (
+    "(has(self.model.claimName) && !has(self.model.from) && "
+    f"!(has(self.model.path) && self.model.path.matches('{contract.GLOBAL_FOLDER_PATTERN}')))"
+)
 
 
 class Adapters(Model):
@@ -200,7 +203,7 @@ RULES = (
     _with_adapters(
         "model",
         f"self.adapters.aggregation == 'Factors' || !{_IMPORTS}",
-        lambda spec: spec.adapters.aggregation == "Factors" or spec.model.imported_claim is None,
+        lambda spec: spec.adapters.aggregation == "Factors" or not spec.model.is_checkpoint,
         "{0} cannot import an adapter; remove claimName and path, and load it in the script, or, "
         + USE_FROM,
         "self.adapters.aggregation",
@@ -211,7 +214,7 @@ RULES = (
         check=lambda spec: (
             spec.model.base is None
             or spec.model.base.digest is not None
-            or spec.model.imported_claim is None
+            or not spec.model.is_checkpoint
         ),
         message=(
             "is required when the initial model is imported, because no script computes it; "

@@ -44,7 +44,7 @@ from fedoperator.api.status import AssignedBy, TrainingStatus
 from fedoperator.api.strategy import StrategySpec
 from fedoperator.api.tracking import Tracking
 from fedoperator.api.trainer import Trainer, TrainerFields, TrainerOverride, merge_trainers
-from fedtrain.contract import EVALUATE_ONLY, CodecSettings
+from fedtrain.contract import EVALUATE_ONLY, GLOBAL_FOLDER_PATTERN, CodecSettings
 
 KIND = "FederatedTraining"
 PLURAL = "federatedtrainings"
@@ -282,7 +282,8 @@ class InitialModel(Model):
 
     path: RelativePath | None = None
     """Path of the initial model on the claim: a safetensors file, the index file of a sharded
-    checkpoint, or a folder with either."""
+    checkpoint, or a folder with either. The folder `global` of another training on its exchange
+    volume stands for that training's last model."""
 
     base: BaseModel | None = None
     """The pretrained model that all participants load. By itself, it implies init."""
@@ -291,6 +292,12 @@ class InitialModel(Model):
     def imported_claim(self) -> str | None:
         """The claim with the checkpoint to import, if there is one."""
         return self.claim_name if self.earlier is None else None
+
+    @property
+    def is_checkpoint(self) -> bool:
+        """Whether it is imported from bare tensors, which say nothing of adapters or a base."""
+        is_training = re.search(GLOBAL_FOLDER_PATTERN, self.path or "") is not None
+        return self.imported_claim is not None and not is_training
 
     @property
     def is_given(self) -> bool:

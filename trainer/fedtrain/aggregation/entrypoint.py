@@ -122,6 +122,8 @@ def run_task(environment: Mapping[str, str]) -> Message:
             return prepare.prepare(task, root)
         case FetchTask():
             return hf_download.fetch_model(task, root, environment)
+        case ImportTask() if earlier_model.is_global_folder(task.source):
+            return earlier_model.copy_last_model(task, root)
         case ImportTask():
             algorithm = algorithm_of(environment.get(DIGESTS_ENV, ""))
             return checkpoint_import.import_model(task, root, algorithm)

@@ -58,6 +58,12 @@ BASE_FOLDER = "base/hub"
 SERVER_FILE = "server.safetensors"
 """File with the tensors that a strategy keeps between rounds, beside the global model."""
 
+GLOBAL_FOLDER = "global"
+"""Folder with a training's global models."""
+
+GLOBAL_FOLDER_PATTERN = "-[0-9a-f]{8}/global$"
+"""Matches the path of that folder on an exchange volume."""
+
 PATCHES_FOLDER = "global/patches"
 """Folder with the patches of the latest global models, if `spec.compression.download` is set."""
 

@@ -213,7 +213,7 @@ class ContinueTask:
     source: str
     output: str
     earlier: str
-    privacy: str
+    privacy: str | None
     digest: str
     base_model: str | None = None
 

@@ -5,15 +5,18 @@ fingerprint carry over, and it keeps the hash algorithm, so the model has the sa
 strategy's state and the record of accepted updates belong to the earlier training, and stay there.
 """
 
+import re
 from dataclasses import replace
 from pathlib import Path
 
 from fedtrain.common.job_log import log
 from fedtrain.contract import (
+    GLOBAL_FOLDER_PATTERN,
     MANIFEST_FILE,
     MODEL_FILE,
     SCHEMA_FILE,
     ContinueTask,
+    ImportTask,
     Message,
     add_history,
 )
@@ -52,8 +55,49 @@ def copy_model(task: ContinueTask, root: Path) -> Message:
     return Message(message=f"copied the final model of {task.earlier}", result=result)
 
 
+def is_global_folder(source: str) -> bool:
+    """Whether the path names the folder with all of a training's global models."""
+    has_tensors = any(Path(source).glob("*.safetensors"))
+    return re.search(GLOBAL_FOLDER_PATTERN, source) is not None and not has_tensors
+
+
+def copy_last_model(task: ImportTask, root: Path) -> Message:
+    """Publish the newest model in another training's folder `global`, such as a restored one's.
+
+    Raises like `copy_model`.
+    """
+    manifests = Path(task.source).glob(f"*/*/{MANIFEST_FILE}")
+    numbered = {}
+    for folder in (manifest.parent for manifest in manifests):
+        if folder.parent.name.isdecimal() and folder.name.isdecimal():
+            numbered[int(folder.parent.name), int(folder.name)] = folder
+    if not numbered:
+        message = f"spec.model.path: {task.source} has no global model; restore the volume"
+        raise DataError("EarlierModelMissing", message)
+    source = numbered[max(numbered)]
+    try:
+        digest, (*_, own) = model_history.read_own_history(source)
+    except ValueError as error:
+        message = f"spec.model.path: the model in {source} is damaged ({error})"
+        raise DataError("EarlierModelDamaged", message) from error
+    log(f"continuing from {source}")
+    continued = ContinueTask(
+        training=task.training,
+        uid=task.uid,
+        round=task.round,
+        attempt=task.attempt,
+        output=task.output,
+        source=str(source),
+        earlier=own.name or Path(task.source).parent.name.rpartition("-")[0],
+        digest=digest,
+        privacy=own.privacy,
+        base_model=None,
+    )
+    return copy_model(continued, root)
+
+
 def _describe(task: ContinueTask, fault: str) -> str:
-    return f"spec.model.from: the final model of {task.earlier} {fault}; restore {task.source}"
+    return f"spec.model: the final model of {task.earlier} {fault}; restore {task.source}"
 
 
 def _publish(task: ContinueTask, source: Path, folder: Path) -> str:
