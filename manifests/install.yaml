@@ -7263,7 +7263,9 @@ spec:
                     title: relative path without . and ..
                     type: string
                     description: 'Path of the initial model on the claim: a safetensors file, the
-                      index file of a sharded checkpoint, or a folder with either.'
+                      index file of a sharded checkpoint, or a folder with either. The folder `global`
+                      of another training on its exchange volume stands for that training''s last
+                      model.'
                   base:
                     description: The pretrained model that all participants load. By itself, it implies
                       init.
@@ -8500,12 +8502,12 @@ spec:
                 of A and B every round; remove it, or use the adapter aggregation FrozenA
               fieldPath: .personalization.ditto
             - rule: '!has(self.adapters) || self.adapters.aggregation == ''Factors'' || !(has(self.model.claimName)
-                && !has(self.model.from))'
+                && !has(self.model.from) && !(has(self.model.path) && self.model.path.matches(''-[0-9a-f]{8}/global$'')))'
               messageExpression: '"%s cannot import an adapter; remove claimName and path, and load
                 it in the script, or, to continue an earlier training, name it in model.from instead".format([self.adapters.aggregation])'
               fieldPath: .model
             - rule: '!has(self.model.base) || has(self.model.base.digest) || !(has(self.model.claimName)
-                && !has(self.model.from))'
+                && !has(self.model.from) && !(has(self.model.path) && self.model.path.matches(''-[0-9a-f]{8}/global$'')))'
               message: is required when the initial model is imported, because no script computes
                 it; to continue an earlier training, name it in model.from instead
               fieldPath: .model.base.digest
@@ -12608,7 +12610,7 @@ metadata:
 rules:
 - apiGroups: [fedtrain.dev]
   resources: [federatedtrainings]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, patch]
 - apiGroups: [fedtrain.dev]
   resources: [federatedtrainings/status, federatedrounds/status]
   verbs: [update]

@@ -57,7 +57,10 @@ annotations:
         participants:
         - name: hospital-a
         - name: hospital-b
-          trainer: {nodes: 2, processesPerNode: 4, resources: {limits: {nvidia.com/gpu: 4}}}
+          trainer:
+            nodes: 2
+            processesPerNode: 4
+            resources: {requests: {cpu: 8, memory: 24Gi}, limits: {nvidia.com/gpu: 4}}
         - name: hospital-c
           data: {claimName: hospital-c-data}
         exchange: {size: 20Gi}

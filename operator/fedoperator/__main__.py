@@ -69,6 +69,7 @@ class Operator:
             controller_image=settings.controller_image,
             defaults=settings.training_pods,
             progress=self._progress,
+            job_retention=settings.job_retention,
         )
         self._queue = queue = WorkQueue(reconciler.reconcile, metrics=metrics)
         loop = asyncio.get_running_loop()

@@ -468,7 +468,7 @@ async def test_a_training_recreated_between_two_reconciles_ignores_the_old_hub(h
 
 async def test_a_record_without_its_status_is_filled_in(harness):
     await harness.apply(a_training())
-    harness.crash_after = 1
+    harness.crash_after = 2  # the annotation, and the round
     with pytest.raises(OperatorCrashed):
         await harness.reconcile()
     (record,) = await harness.rounds()

@@ -37,6 +37,7 @@ def test_the_lease_is_in_the_watched_namespace_by_default():
         ("PORT", "http", "'http' is not a whole number from 0 to 65535; leave it out for 8080"),
         ("PORT", "70000", "0 to 65535"),
         ("WORKERS", "0", "from 1 to 64"),
+        ("JOB_RETENTION", "1d", "'1d' is not a duration like 24h"),
         ("LOG_LEVEL", "loud", "'LOUD' is not one of DEBUG, INFO, WARNING, ERROR"),
     ],
 )

@@ -305,7 +305,7 @@ def test_a_refused_pod_is_known_from_the_jobs_events_only():
         ("FailedScheduling:1 Scheduled:1", None),
         ("FailedScheduling:1", None),  # events can be lost
         ("FailedScheduling:1 Scheduled:1 FailedAttachVolume:1", "FailedAttachVolume"),
-        ("FailedMount:1 Pulling:1", None),
+        ("FailedMount:1 Pulling:1", "PullingImage"),
         ("FailedAttachVolume:1 FailedCreatePodSandBox:2 Pulled:3", None),
         ("Pulled:1 FailedMount:2", "FailedMount"),
         ("FailedCreate:1 SuccessfulCreate:2", None),
@@ -424,3 +424,32 @@ def test_a_disruption_quotes_its_cause(cause, reason, remedy):
     assert (found.failure, found.problem.reason) == (Failure.FREE, reason)
     assert cause in found.problem.message
     assert remedy in found.problem.message
+
+
+@pytest.mark.parametrize("is_done", [False, True])
+def test_the_image_that_is_being_pulled_is_named(is_done):
+    about = {"type": "Normal", "involvedObject": {"uid": "pod", "fieldPath": "spec.containers{a}"}}
+    events = [about | {"reason": "Pulling", "message": 'Pulling image "recipes:1"'}]
+    events += [about | {"reason": "Pulled"}] if is_done else []
+    pod = a_pod({"waiting": {"reason": "ContainerCreating"}}, "Pending")
+    problem = read_job(a_job(), [pod], events).problem
+    expected = None if is_done else ("PullingImage", 'Pulling image "recipes:1"')
+    assert (problem and (problem.reason, problem.message)) == expected
+
+
+def test_a_default_limit_below_the_request_names_the_field_and_not_the_pod():
+    message = (
+        'Error creating: Pod "digits-prepare-0-1-0-x7k2p" is invalid: spec.containers[0].resources'
+        '.requests: Invalid value: "256Mi": must be less than or equal to memory limit of 128Mi'
+    )
+    event = {"type": "Warning", "reason": "FailedCreate", "message": message}
+    problem = read_job(a_job_of("prepare"), [], [event]).problem
+    assert "spec.aggregation.resources" in problem.message
+    assert "x7k2p" not in problem.message
+
+
+@pytest.mark.parametrize(("resource", "counts"), [("count/pods", True), ("pods", False)])
+def test_only_a_quota_that_counts_finished_pods_asks_for_room(resource, counts):
+    message = f"exceeded quota: team, requested: {resource}=1, used: {resource}=5, limited: 5"
+    event = {"type": "Warning", "reason": "FailedCreate", "message": message}
+    assert read_job(a_job(), [], [event]).problem.exceeds_count == counts

@@ -157,3 +157,12 @@ def test_a_back_off_that_a_clock_ahead_wrote_is_not_waited_for():
     cluster.advance_time(hours=-5)
     cluster.settle()
     assert (cluster.task("north").attempt, cluster.participant("north").failures) == (2, 1)
+
+
+@pytest.mark.parametrize("role", [Role.PREPARE, Role.INIT, Role.TRAIN])
+def test_pulling_an_image_is_shown_and_blocks_nothing(role):
+    cluster = at(role)
+    for key in cluster.active_tasks(role):
+        cluster.fail_to_start(key, "PullingImage")
+    status = cluster.settle().training.status
+    assert (status.phase != "Blocked", status.reason) == (True, "PullingImage")

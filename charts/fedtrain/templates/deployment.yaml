@@ -62,6 +62,10 @@ spec:
           value: {{ .Values.metrics.port | quote }}
         - name: FEDTRAIN_WORKERS
           value: {{ .Values.workers | quote }}
+        {{- with .Values.jobRetention }}
+        - name: FEDTRAIN_JOB_RETENTION
+          value: {{ . | quote }}
+        {{- end }}
         - name: FEDTRAIN_LOG_LEVEL
           value: {{ .Values.logLevel }}
         ports:

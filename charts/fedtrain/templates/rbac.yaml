@@ -17,7 +17,7 @@ metadata:
 rules:
 - apiGroups: [fedtrain.dev]
   resources: [federatedtrainings]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, patch]
 - apiGroups: [fedtrain.dev]
   resources: [federatedtrainings/status, federatedrounds/status]
   verbs: [update]

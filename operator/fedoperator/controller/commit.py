@@ -18,12 +18,13 @@ from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
+from fedoperator.controller import identity
 from fedoperator.controller.cache import TrainingCache
 from fedoperator.controller.job_placement import JobPlacement
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import claims, jobs, network_policies
+from fedoperator.resources import claims, jobs, network_policies, quotas
 from fedoperator.resources.metadata import Object, format_time, is_owned
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.rounds.plan import Event, Plan
@@ -119,6 +120,13 @@ class Committer:
         written = await self._cluster.put_training_status(stored, new)
         meta = stored["metadata"]
         self._log_write("status", meta["namespace"], meta["name"], phase=new["phase"])
+        return written
+
+    async def record_identity(self, stored: Object) -> Object:
+        """Annotate the training, and return it as stored. Raises RequestRejected and Conflict."""
+        self._require_leadership()
+        written = await self._cluster.patch_training(stored, identity.build_patch(stored))
+        self._log_write("annotate", stored["metadata"]["namespace"], stored["metadata"]["name"])
         return written
 
     async def take_over(self, training: Training) -> None:
@@ -272,7 +280,7 @@ class Committer:
                 "reason": error.reason,
             }
             log.warning("failed to create object", extra={**extra, "error": str(error)})
-            return Problem(reason=error.reason, message=str(error)[:2048])
+            return quotas.explain(Problem(reason=error.reason, message=str(error)[:2048]))
         if created:
             self._log_write("create", meta["namespace"], meta["name"], kind=document["kind"])
         return created

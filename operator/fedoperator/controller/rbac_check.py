@@ -37,6 +37,9 @@ QUEUE_PERMISSIONS: Sequence[Permission] = (("kueue.x-k8s.io", "workloads", "list
 SITE_PERMISSIONS: Sequence[Permission] = (("fedtrain.dev", "federatedsites", "list"),)
 """Needed only to hold back a private training until a quorum of its sites is ready."""
 
+IDENTITY_PERMISSIONS: Sequence[Permission] = (("fedtrain.dev", "federatedtrainings", "patch"),)
+"""Needed only to recognize a restored training; without it, each training gets an event."""
+
 LEASE_PERMISSIONS: Sequence[Permission] = (("coordination.k8s.io", "leases", "get create update"),)
 """The operator's permissions in the namespace of its lease."""
 

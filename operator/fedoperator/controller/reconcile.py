@@ -20,8 +20,8 @@ from fedoperator.api.site import SiteStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import validate
-from fedoperator.controller import job_observer, ownership, stale_list
-from fedoperator.controller.cache import TrainingCache
+from fedoperator.controller import identity, job_observer, ownership, stale_list
+from fedoperator.controller.cache import TTL, TrainingCache
 from fedoperator.controller.commit import Committer
 from fedoperator.controller.hub_connections import HubConnections
 from fedoperator.controller.metrics.collector import TrainingSnapshot
@@ -39,6 +39,7 @@ from fedoperator.rounds import (
     admission,
     continuation,
     events,
+    job_retention,
     readiness,
     resident_pods,
     training_status,
@@ -79,7 +80,9 @@ class Reconciler:
         controller_image: str | None = None,
         defaults: PodDefaults = BUILT_IN,
         progress: ProgressPolls | None = None,
+        job_retention: timedelta | None = None,
     ) -> None:
+        self._job_retention = job_retention
         self._progress = progress or ProgressPolls(cluster, metrics, lambda _: None)
         self._controller_image = controller_image
         self._defaults = defaults
@@ -92,6 +95,8 @@ class Reconciler:
         self._caches: dict[Key, TrainingCache] = {}
         self._left_alone: dict[Key, str] = {}
         """The uids of the trainings about whose other operator this one has warned."""
+        self._unrecorded: dict[Key, tuple[str, datetime]] = {}
+        """The uids of the trainings that this operator may not annotate, and when it last tried."""
 
     async def reconcile(self, key: Key) -> ReconcileResult:
         """Reconcile a training once. A ClusterError does not undo earlier writes."""
@@ -109,11 +114,15 @@ class Reconciler:
         if stored is None or is_deleting(stored):  # garbage collection deletes its Jobs
             self._forget(key)
             self._left_alone.pop(key, None)
+            self._unrecorded.pop(key, None)
             return ReconcileResult(gone=stored is None)
         if not ownership.may_reconcile(stored, self._committer.name):
             await self._leave_alone(key, stored)
             return ReconcileResult()
-        training = await self._load_training(stored)
+        is_restored = await self._is_restored(stored)
+        if not is_restored:
+            stored = await self._record_identity(key, await self._forget_restore(stored))
+        training = await self._load_training(stored, is_restored=is_restored)
         if training is None:
             return ReconcileResult()
 
@@ -130,6 +139,7 @@ class Reconciler:
         observed, pod_lost_at = await self._observe(training, rounds, jobs, cache, now)
 
         plan = await self._decide(stored, training, rounds, observed, now)
+        plan = job_retention.expire(observed, plan, self._job_retention, now)
         latest = activity.list_latest(rounds, plan.rounds)
         shown = self._progress.describe(training.replace(status=plan.status), latest, now)
         status = activity.merge(_read_status(stored), plan.status, shown)
@@ -167,12 +177,51 @@ class Reconciler:
             warning = ownership.build_warning(stored, self._committer.name)
             await self._committer.post_events_about(meta, [warning])
 
-    async def _load_training(self, stored: Object) -> Training | None:
+    async def _is_restored(self, stored: Object) -> bool:
+        """A training that has rounds of its own is none, even if a GitOps tool has put an older
+        annotation back."""
+        if identity.find_origin(stored) is not identity.Origin.RESTORED:
+            return False
+        meta = stored["metadata"]
+        rounds = await self._cluster.list_rounds(meta["namespace"], meta["name"])
+        return not any(is_owned(rnd, meta["uid"]) for rnd in rounds)
+
+    async def _forget_restore(self, stored: Object) -> Object:
+        """Clear the status of a restored training that may start again, because it may still
+        describe the rounds and the folder of the earlier one."""
+        if _read_status(stored).reason != identity.RESTORED:
+            return stored
+        return await self._committer.write_status(stored, TrainingStatus()) or stored
+
+    async def _record_identity(self, key: Key, stored: Object) -> Object:
+        """The training with its annotation, or without it if the operator's Role is too old."""
+        origin, meta, now = identity.find_origin(stored), stored["metadata"], self._clock()
+        uid, tried_at = self._unrecorded.get(key, ("", now))
+        was_refused = uid == meta["uid"]
+        if origin is identity.Origin.RECORDED or (was_refused and now - tried_at < TTL):
+            return stored
+        warnings = []
+        if origin is identity.Origin.RERUN and _read_status(stored).started_at is None:
+            warnings.append(identity.build_rerun_warning(stored))
+        try:
+            stored = await self._committer.record_identity(stored)
+        except errors.RequestRejected as error:
+            self._unrecorded[key] = meta["uid"], now
+            warnings.append(identity.build_refusal_warning(str(error)))
+        if not was_refused:
+            await self._committer.post_events_about(meta, warnings)
+        return stored
+
+    async def _load_training(self, stored: Object, *, is_restored: bool) -> Training | None:
         """Parse the training, or mark it as blocked and return None if it cannot run."""
         try:
             training = _parse_training(stored)
         except ValueError as error:
             await self._set_blocked(stored, "InvalidSpec", str(error))
+            return None
+        if is_restored and not training.status.terminal:
+            problem = identity.describe_restored(stored, training)
+            await self._set_blocked(stored, problem.reason, problem.message)
             return None
         if training.status.started_at is None:
             training = await self._restore_status(training)

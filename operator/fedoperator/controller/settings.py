@@ -2,15 +2,18 @@
 
 import ipaddress
 import os
+import re
 import socket
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import timedelta
 from pathlib import Path
 from typing import Self
 
 from fedoperator.api import pod_defaults
+from fedoperator.api.base import parse_duration
 from fedoperator.api.pod_defaults import PodDefaults
 
 _NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
@@ -46,6 +49,8 @@ class Settings:
     name_servers: tuple[str, ...] = ()
     """Addresses of the name servers that pods of this cluster have in their resolv.conf."""
     training_pods: PodDefaults = field(default_factory=PodDefaults)
+    job_retention: timedelta | None = None
+    """How long a finished training keeps its Jobs; None for as long as it exists."""
 
     @property
     def name(self) -> str:
@@ -73,7 +78,9 @@ class Settings:
         level = text("LOG_LEVEL", "INFO").upper()
         if level not in _LEVELS:
             raise ValueError(f"FEDTRAIN_LOG_LEVEL: {level!r} is not one of {', '.join(_LEVELS)}")
-        watched = text("NAMESPACE")
+        watched, retention = text("NAMESPACE"), text("JOB_RETENTION")
+        if retention and not re.fullmatch("[0-9]{1,5}[hms]", retention):
+            raise ValueError(f"FEDTRAIN_JOB_RETENTION: {retention!r} is not a duration like 24h")
         return cls(
             controller_image=image,
             namespace=watched,
@@ -86,6 +93,7 @@ class Settings:
             log_level=level,
             name_servers=read_name_servers(_RESOLVER_FILE),
             training_pods=PodDefaults.from_json(environment.get(pod_defaults.ENV, "")),
+            job_retention=parse_duration(retention) if retention else None,
         )
 
 

@@ -9,7 +9,7 @@ from kubernetes.aio import client as kubernetes
 
 from fedoperator.api import GROUP, VERSION
 from fedoperator.api import training as training_api
-from fedoperator.controller import predicates
+from fedoperator.controller import identity, predicates
 from fedoperator.controller.work_queue import Key
 from fedoperator.kube.informer import Informer, WatchSpec
 from fedoperator.resources.labels import TRAINING_LABEL
@@ -60,9 +60,9 @@ class TrainingInformer(Informer):
             self._loop.call_soon_threadsafe(self._on_delete, key)
             return
         self._live_uids[key] = uids
-        before = memo.get("operators")
-        memo["operators"] = predicates.read_operators(body)
-        if type != "MODIFIED" or predicates.needs_reconcile(body) or memo["operators"] != before:
+        before = memo.get("marks")
+        memo["marks"] = predicates.read_operators(body), identity.read(body)
+        if type != "MODIFIED" or predicates.needs_reconcile(body) or memo["marks"] != before:
             self._loop.call_soon_threadsafe(self._on_change, key)
 
     async def _on_job(

@@ -139,6 +139,8 @@ class ApiSession:
         if query:
             url = f"{url}?{urllib.parse.urlencode(query)}"
         headers = {**self._client.default_headers, "Accept": accept}
+        if method == "PATCH":
+            headers["Content-Type"] = "application/merge-patch+json"
         await self._client.update_params_for_auth(headers, [], ["BearerToken"], path, method, body)
         # A lost Event does no harm, so posting an Event has the short timeout of a read.
         is_write = method != "GET" and not path.endswith("/events")

@@ -171,7 +171,8 @@ class AsyncKubeClient:
             created = await self._api.request("POST", _path(round_api.KIND, namespace), document)
         except errors.AlreadyExists as error:
             if await self.get_round(namespace, rnd.name, training.uid) is None:
-                raise _name_taken_error(document) from error
+                existing = await self.get_object(round_api.KIND, namespace, rnd.name)
+                raise _name_taken_error(document, existing) from error
             raise errors.Conflict(f"{rnd.name} has already started") from error
         stored = FederatedRound.from_object(created).model_copy(update={"status": rnd.status})
         return await self.put_round_status(namespace, stored)
@@ -186,6 +187,14 @@ class AsyncKubeClient:
     async def put_training_status(self, read: Object, status: Object) -> Object:
         """Write a training's status and return the training as stored. Raises Conflict."""
         return await self.put_status(training_api.KIND, read, status)
+
+    async def patch_training(self, read: Object, patch: Object) -> Object:
+        """Apply a merge patch to a training and return it as stored. Raises Conflict."""
+        path = _path(training_api.KIND, read["metadata"]["namespace"], read["metadata"]["name"])
+        try:
+            return await self._api.request("PATCH", path, patch)
+        except errors.Gone as error:
+            raise errors.Conflict(str(error)) from error
 
     async def put_status(self, kind: str, read: Object, status: Object) -> Object:
         """Write the status of an object and return the object as stored. Raises Conflict if the
@@ -280,7 +289,7 @@ def _check_reusable(existing: Object, wanted: Object, owner: str) -> None:
     # A PersistentVolumeClaim has no owner: the next training of the same name reuses it.
     has_owner = "ownerReferences" in wanted["metadata"]
     if not (is_owned(existing, owner) if has_owner else same_training):
-        raise _name_taken_error(wanted)
+        raise _name_taken_error(wanted, existing)
     if is_deleting(existing):
         raise errors.NameTaken(f"{kind} {name!r} is being deleted; it will be recreated afterward")
     if kind == "Job" and not (same_training and attempt_key(existing) == attempt_key(wanted)):
@@ -293,11 +302,26 @@ def _path(kind: str, namespace: str, name: str = "") -> str:
     return rest.path(group, namespace, plural, name)
 
 
-def _name_taken_error(document: Object) -> errors.NameTaken:
+def _name_taken_error(document: Object, existing: Object | None) -> errors.NameTaken:
     kind, meta = document["kind"], document["metadata"]
+    training = get_label(document, TRAINING_LABEL)
+    if existing is not None and training and _is_left_over(existing, training):
+        selector = f"-n {meta['namespace']} -l {TRAINING_LABEL}={training}"
+        return errors.NameTaken(
+            f"{kind} {meta['name']!r} is left from an earlier training of this name, as after a "
+            "restore from a backup. To keep its history, give this training another name. To train "
+            "again from the start under this one, run "
+            f"`kubectl delete fedr,jobs,netpol,svc {selector}`"
+        )
     remedy = "delete it"
     if kind == "PersistentVolumeClaim":
         # Do not advise the user to delete a claim, which may hold the only copy of a model.
         remedy = "to use it as the exchange, name it in spec.exchange.claimName"
     message = f"{kind} {meta['name']!r} exists and belongs to somebody else; {remedy}, or give"
     return errors.NameTaken(f"{message} the training another name")
+
+
+def _is_left_over(existing: Object, training: str) -> bool:
+    """Whether an object of a training has lost its owner, so that nothing will ever delete it."""
+    has_owner = bool(existing["metadata"].get("ownerReferences"))
+    return get_label(existing, TRAINING_LABEL) == training and not has_owner

@@ -38,9 +38,9 @@ from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import activity, readiness, resident_pods, training_status
+from fedoperator.rounds import activity, gpu_failures, readiness, resident_pods, training_status
 from fedoperator.rounds.decide import decide
-from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure
 from fedoperator.rounds.plan import Plan
 from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
 from fedoperator.runtime.executor import Executor
@@ -471,7 +471,8 @@ class Runner:
 
     def _is_unrecoverable(self) -> bool:
         """Whether waiting cannot unblock the training, because every remaining script or every
-        attempt at the initial model has failed, or the user's checkpoint or strategy is invalid."""
+        attempt at the initial model has failed, the global model is lost, or the user's checkpoint
+        or strategy is invalid."""
         record = self._get_round(self._training.status.round)
         if record is None:
             return False
@@ -481,6 +482,8 @@ class Runner:
             return Role.OUTPUT in self._tried
         if self._training.status.output is not None or self._tried <= {Role.PREPARE, Role.OUTPUT}:
             return False
+        if self._training.status.reason == GLOBAL_MODEL_LOST:
+            return not any(task.is_live for _, task in status.tasks())
         task = status.aggregation
         if task and task.state == "Retrying" and task.reason in _STRATEGY_REASONS:
             return True
@@ -490,6 +493,8 @@ class Runner:
             # `fedtrain run`, unlike a cluster, waits for no new checkpoint and no new image.
             retries = self._training.spec.retries
             retries_used_up = init.failure == Failure.COUNTED and init.failures > retries
+            if gpu_failures.has_given_up(self._training.spec, init):
+                return True
             return retries_used_up or init.failure in (Failure.DATA, Failure.CONTRACT)
         return bool(last) and all(
             one.state == "Failed" and one.failure not in ("", Failure.FREE) for one in last

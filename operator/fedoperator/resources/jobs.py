@@ -46,6 +46,14 @@ MERGE_MEMORY = "1Gi"
 
 REMOTE_SCHEDULING_GATE = "fedtrain.dev/at-a-site"
 
+_HUB_PROBE: Object = {
+    "tcpSocket": {"port": contract.HUB_PORT},
+    "periodSeconds": 1,
+    "failureThreshold": 3600,
+}
+"""The hub is ready once it listens. Unlike a readiness probe, a startup probe cannot take a busy
+hub out of its Service later."""
+
 
 POD_SECURITY_CONTEXT = pod_settings.POD_SECURITY_CONTEXT
 CONTAINER_SECURITY_CONTEXT: Object = {
@@ -426,6 +434,8 @@ def _container(
                 container["imagePullPolicy"] = merger.image_pull_policy
         container["command"] = ["python", "-m", workload.program]
         container["securityContext"]["readOnlyRootFilesystem"] = True
+        if workload.resident and workload.key.role is Role.PREPARE:
+            container["startupProbe"] = _HUB_PROBE
         return container
     container["image"] = trainer.image
     container["command"] = ["python", "-m", *entrypoint(workload), *(trainer.command or [])]

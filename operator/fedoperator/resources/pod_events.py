@@ -19,6 +19,21 @@ def find_last_warning(events: Sequence[View], pods: Sequence[View] = ()) -> View
     return find_last_event(one for one in warnings if not _is_outdated(one, events, pods))
 
 
+def find_unfinished_pull(events: Sequence[View]) -> View | None:
+    """The kubelet's last announcement of a download, unless that container has its image."""
+    begun = [event for event in events if event.get("reason") == "Pulling"]
+    last = find_last_event(begun)
+    if last is None:
+        return None
+    container = _get_container(last)
+    finished = (event for event in events if event.get("reason") == "Pulled")
+    return None if container in map(_get_container, finished) else last
+
+
+def _get_container(event: View) -> tuple[str, str]:
+    return _get_subject(event), (event.get("involvedObject") or {}).get("fieldPath") or ""
+
+
 def _is_outdated(warning: View, events: Sequence[View], pods: Sequence[View]) -> bool:
     uid, time = _get_subject(warning), _get_time(warning)
     if warning.get("reason") == "FailedScheduling":

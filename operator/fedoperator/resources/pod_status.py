@@ -8,12 +8,13 @@ import re
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
-from fedoperator.resources import pod_events
+from fedoperator.resources import pod_events, quotas
 from fedoperator.resources.labels import INDEX_ANNOTATION
 from fedoperator.resources.metadata import View
 from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
 from fedoperator.rounds.observed import (
     NODE_PRESSURE,
+    PULLING_IMAGE,
     SIDECAR_RUNS,
     STARTUP_GRACE,
     Failure,
@@ -30,10 +31,12 @@ _IMAGE_PULL_REASONS = {"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "
 _NODE_RESTART_REASONS = frozenset({"Unknown", "ContainerStatusUnknown"})
 """Reasons that containerd and the kubelet give for containers whose node went down."""
 
-_FORBIDDEN_PREFIX = re.compile('^.*?Error creating: pods "[^"]*" is forbidden: ')
+_FORBIDDEN_PREFIX = re.compile('^.*?Error creating: (pods|Pod) "[^"]*" is (forbidden|invalid): ')
 """Removed from the event about a rejected pod, because the pod's name changes with every try."""
 
-_ABOUT_RESOURCES = re.compile("must specify|usage per|per (Container|Pod)|limit.*required")
+_ABOUT_RESOURCES = re.compile(
+    r"must specify|usage per|per (Container|Pod)|limit.*required|resources\.(requests|limits)"
+)
 """How a ResourceQuota, a LimitRange or a policy rejects the requests and limits of a pod."""
 
 
@@ -90,7 +93,9 @@ def explain_pending(
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
         if role and last.get("reason") == "FailedCreate" and _ABOUT_RESOURCES.search(text):
             text += f"; {_locate_resources(role)}"
-        return Problem(reason=last.get("reason") or "Waiting", message=text)
+        return quotas.explain(Problem(reason=last.get("reason") or "Waiting", message=text))
+    if pull := pod_events.find_unfinished_pull(events):
+        return Problem(reason=PULLING_IMAGE, message=pull.get("message") or "")
     for pod in pods:
         name, scheduler = pod["metadata"].get("name"), (pod.get("spec") or {}).get("schedulerName")
         if scheduler and not _scheduling_conditions(pod):
@@ -139,7 +144,7 @@ def _explain_unschedulable(pod: View) -> Problem | None:
             text = condition.get("message") or ""
             if claim := re.search(r'persistentvolumeclaim "([^"]+)" not found', text):
                 message = f"PersistentVolumeClaim {claim[1]!r} does not exist; create it"
-                return Problem(reason="ClaimMissing", message=message)
+                return Problem(reason="ClaimMissing", message=message, missing_claim=claim[1])
             return Problem(reason=condition.get("reason") or "Unschedulable", message=text)
     return None
 

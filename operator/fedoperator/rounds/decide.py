@@ -20,7 +20,9 @@ from fedoperator.rounds import (
     exchange_setup,
     initial_model,
     job_results,
+    job_retention,
     kept_failures,
+    lost_model,
     model_fetch,
     output,
     output_check,
@@ -82,6 +84,7 @@ def decide(
     rounds = _finalize_rounds(context, status, before, rounds)
 
     plan = _plan_workloads(context, status, observed, rounds)
+    plan = job_retention.make_room(training.spec, observed, rounds, plan)
     changed = tuple(rnd for number, rnd in sorted(rounds.items()) if rnd != before.get(number))
     new_events = events.build_events(training.spec, training.status, status, before, rounds)
     return replace(plan, rounds=changed, events=new_events)
@@ -126,6 +129,7 @@ def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
 def _sync_round(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Apply the Jobs' results, expired back-offs and edits of the spec to a round's tasks."""
     rnd = job_results.collect(context, rnd)
+    rnd = lost_model.excuse_failures(context, rnd)
     rnd = secagg_quorum.pin_quorum(context.spec, rnd)
     rnd = model_fetch.record_commit(context, rnd)
     return rnd.replace(status=rnd.status.map_tasks(partial(task_transitions.advance_task, context)))
@@ -322,6 +326,7 @@ def _next_wake_up(
     for number, rnd in rounds.items():
         status = rnd.status
         moments += [] if spec.suspend else [status.not_before]
+        moments += lost_model.list_moments(context.training, rnd)
         for role, task in status.tasks():
             job = context.find_job(role, number, task)
             if not spec.suspend:

@@ -15,7 +15,9 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import (
     absence,
     deadline,
+    gpu_failures,
     initial_model,
+    lost_model,
     old_image,
     privacy_budget,
     result_parsing,
@@ -70,7 +72,10 @@ def explain_pending(context: Context, rnd: FederatedRound) -> FederatedRound:
 def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) -> TaskStatus:
     name = workload_name(context.training.name, key)
     problem = context.find_problem(name, key)
-    return task if problem is None else _mark_waiting(_restart_deadline(task), problem)
+    if problem is None:
+        return task
+    problem = lost_model.explain_waiting(context.training, problem)
+    return _mark_waiting(_restart_deadline(task), problem)
 
 
 def update_task(context: Context, role: Role, number: int, task: TaskStatus) -> TaskStatus:
@@ -111,6 +116,8 @@ def update_task(context: Context, role: Role, number: int, task: TaskStatus) -> 
             problem = old_image.explain_merge_failure(context.spec, problem)
         elif context.spec.recipe is not None:
             problem = old_image.explain_failure(problem) or problem
+        if role is Role.INIT and problem.reason == gpu_failures.REASON:
+            return gpu_failures.record_failure(context, task, failure, problem)
         return retry.record_failure(task, role, failure, problem, retries, context.now)
     if task.state == "Suspended":
         return task
@@ -129,7 +136,8 @@ def update_task(context: Context, role: Role, number: int, task: TaskStatus) -> 
         # A Job this much younger than its attempt replaces a deleted one; a smaller difference
         # may be clock skew between the operator and the cluster.
         task = _restart_deadline(task)
-    return _mark_waiting(task, job.problem or Problem(reason="", message=""))
+    problem = job.problem or Problem(reason="", message="")
+    return _mark_waiting(task, lost_model.explain_waiting(context.training, problem))
 
 
 def _restart_deadline(task: TaskStatus) -> TaskStatus:

@@ -40,6 +40,12 @@ DOWNLOADING, UPLOADING = "Downloading", "Uploading"
 DOWNLOAD_FAILING, UPLOAD_FAILING = "DownloadFailing", "UploadFailing"
 """Reasons of a task whose transfer keeps failing; the site's agent keeps trying."""
 
+GLOBAL_MODEL_LOST = "GlobalModelLost"
+"""Reason of a training whose global model nobody can read, and of the tasks that wait for it."""
+
+PULLING_IMAGE = "PullingImage"
+"""Reason of a task whose node is downloading its image."""
+
 
 class Failure(enum.StrEnum):
     """The classes of failures; a failure's class decides whether it counts against spec.retries."""
@@ -75,10 +81,17 @@ class AttemptKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """Why a task or training waits or failed: a CamelCase reason and a message with the remedy."""
+    """Why a task or training waits or failed: a CamelCase reason and a message with the remedy.
+
+    Attributes:
+        missing_claim: the claim that a pod waits for, if that does not exist.
+        exceeds_count: whether a quota allows no further Job or pod, counting finished ones.
+    """
 
     reason: str
     message: str
+    missing_claim: str = ""
+    exceeds_count: bool = False
 
 
 RESULT_LOST = Problem(reason="ResultLost", message="the pod's result was lost; retrying")

@@ -1,7 +1,7 @@
 """Changes a task between its attempts: drops, suspends, resumes or retries it."""
 
 from fedoperator.api.round import TaskStatus
-from fedoperator.rounds import evaluation, initial_model, retry
+from fedoperator.rounds import evaluation, gpu_failures, initial_model, retry
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
@@ -16,6 +16,8 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
         return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")
     if spec.suspend:
         return _suspend_task(context, role, task)
+    if role is Role.INIT and gpu_failures.has_given_up(spec, task):
+        return gpu_failures.resume(context, task)
     if role is Role.INIT:
         task = initial_model.hand_over(context, task)
     waited = task.state == "Retrying" and context.is_past(task.not_before)

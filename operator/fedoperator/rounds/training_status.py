@@ -26,9 +26,11 @@ from fedoperator.rounds import (
     evaluation,
     evaluation_only,
     exchange_setup,
+    gpu_failures,
     guarantee_status,
     initial_model,
     last_failure,
+    lost_model,
     model_fetch,
     personalization,
     privacy_budget,
@@ -44,6 +46,7 @@ from fedoperator.rounds.observed import (
     DOWNLOADING,
     INADMISSIBLE,
     LACKING_ROOM,
+    PULLING_IMAGE,
     QUEUED,
     SIDECAR_RUNS,
     SITE_AWAY,
@@ -59,7 +62,7 @@ from fedtrain.contract import Role
 _TRANSIENT = frozenset({"Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"})
 """Reasons of failures that rarely recur in the next attempt, and so do not block a training."""
 
-_HARMLESS = frozenset({"", DOWNLOADING, QUEUED, *_TRANSIENT})
+_HARMLESS = frozenset({"", DOWNLOADING, PULLING_IMAGE, QUEUED, *_TRANSIENT})
 
 _CANNOT_FINISH = frozenset(
     {SIDECAR_RUNS, SITE_AWAY, UPLOAD_FAILING, "ConsentWithdrawn", "ExchangeFull", "ExchangeFailed"}
@@ -267,7 +270,7 @@ def _count_participants(participants: Sequence[TaskStatus], quarantined: int) ->
 def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
     training, current = context.training, rounds[max(rounds)]
     spec = training.spec
-    failed = _find_fatal_problem(training, current.status)
+    failed = _find_fatal_problem(context, current.status)
     if failed is not None:
         return "Failed", failed
     if privacy_budget.is_exhausted(spec, current):
@@ -351,8 +354,9 @@ def _phase_without_budget(context: Context, rounds: Rounds) -> tuple[Phase, Prob
     return "Blocked" if blocked else "Personalizing" if is_tuning else "Evaluating", problem
 
 
-def _find_fatal_problem(training: Training, status: RoundStatus) -> Problem | None:
+def _find_fatal_problem(context: Context, status: RoundStatus) -> Problem | None:
     """The failure that ends the training, if there is one."""
+    training = context.training
     for task in (status.fetch, status.init):
         if task is not None and task.state == "Failed":
             return Problem(reason=task.reason, message=_describe_task(task))
@@ -362,7 +366,8 @@ def _find_fatal_problem(training: Training, status: RoundStatus) -> Problem | No
     if broken is not None:
         return Problem(reason=broken.reason, message=_describe_task(broken))
     missed = quorum.check(status.participants, training.spec.quorum) is QuorumState.MISSED
-    if missed and quorum.ends_training(status.participants, training.spec.quorum):
+    ends = missed and quorum.ends_training(status.participants, training.spec.quorum)
+    if ends and not lost_model.may_be_lost(context, status.participants):
         return Problem(reason="QuorumMissed", message=_describe_missed_quorum(training, status))
     return None
 
@@ -371,6 +376,8 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
     """Why the round waits for tasks that cannot start, and whether these tasks block the round. The
     round is blocked if the tasks that succeeded, run or can start are too few. Without a deadline
     the round is also blocked if only tasks that cannot start are left."""
+    if (lost := lost_model.find_blocker(context, rounds)) is not None:
+        return lost, True
     training, current = context.training, rounds[max(rounds)].status
     quorum_, resident = training.spec.quorum, training.spec.pods == "Resident"
     is_prepared = context.prepared and not resident
@@ -408,8 +415,7 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
                 _ROLE_PREFIX.get(role, "")
                 + _describe_task(worst)
                 + _describe_other_sites(worst, stuck)
-                + (initial_model.describe_way_out(training.spec) if role is Role.INIT else "")
-                + (model_fetch.describe_way_out(training, worst) if role is Role.FETCH else "")
+                + _describe_way_out(training, role, worst)
             )
             problem = Problem(reason=worst.reason, message=text)
             return problem, able < needed or endless
@@ -418,7 +424,18 @@ def _find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
             return Problem(reason=task.reason, message=_describe_task(task)), False
     if (waiting := queueing.find_waiting(rounds.values())) is not None:
         return Problem(reason=QUEUED, message=_describe_task(waiting)), False
+    for _, task in current.tasks():
+        if task.state == "Invited" and task.reason == PULLING_IMAGE:
+            return Problem(reason=task.reason, message=_describe_task(task)), False
     return initial_model.describe_turn(training.spec, current.init) or _NO_PROBLEM, False
+
+
+def _describe_way_out(training: Training, role: Role, task: TaskStatus) -> str:
+    if role is Role.INIT:
+        return gpu_failures.describe_way_out(training.spec, task)
+    if role is Role.FETCH:
+        return model_fetch.describe_way_out(training, task)
+    return lost_model.describe_way_out(task)
 
 
 def _find_stuck_preparation(training: Training, rounds: Rounds) -> TaskStatus | None:

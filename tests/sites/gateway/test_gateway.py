@@ -261,3 +261,24 @@ async def test_a_silent_site_is_away_until_it_asks_again(tmp_path: Path, monkeyp
     watching.cancel()
     await runner.cleanup()
     coordinator.listening.close()
+
+
+async def test_a_task_is_on_hold_while_its_global_model_is_gone(tmp_path: Path) -> None:
+    coordinator = Coordinator(tmp_path / "run")
+    coordinator.know("north")
+    offer = coordinator.offer("north", coordinator.model())
+    store, exchange = FileTaskStore(coordinator.out, lambda: None), coordinator.out / "exchange"
+    await store.refresh()
+    exchange.rename(tmp_path / "snapshot")
+    watching = asyncio.create_task(
+        Gateway(store, exchange, timedelta(seconds=0.2)).monitor_liveness()
+    )
+
+    def is_held() -> bool:
+        return getattr(coordinator.progress(offer), "reason", "") == "GlobalModelLost"
+
+    await asyncio.to_thread(until, is_held)
+    (tmp_path / "snapshot").rename(exchange)
+    await asyncio.to_thread(until, lambda: not is_held())
+    watching.cancel()
+    coordinator.listening.close()

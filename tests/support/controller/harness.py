@@ -83,6 +83,7 @@ class ControllerHarness:
     is_leader: bool = True
     progress_port: int = 0
     defaults: PodDefaults = field(default_factory=PodDefaults)
+    job_retention: timedelta | None = None
     requests: Counter[str] = field(default_factory=Counter)
     attempted: Counter[str] = field(default_factory=Counter)
     """Number of the operator's requests by method and path, including refused requests."""
@@ -125,6 +126,7 @@ class ControllerHarness:
             controller_image="ctl:1",
             defaults=self.defaults,
             progress=self.progress,
+            job_retention=self.job_retention,
         )
 
     def clock(self) -> datetime:

@@ -12,6 +12,7 @@ OPTIONAL = [
     *rbac_check.GANG_PERMISSIONS,
     *rbac_check.QUEUE_PERMISSIONS,
     *rbac_check.SITE_PERMISSIONS,
+    *rbac_check.IDENTITY_PERMISSIONS,
 ]
 LEASES = list(rbac_check.LEASE_PERMISSIONS)
 GATEWAY = [

@@ -80,7 +80,7 @@ class OperatorMetrics:
             ["what"],
             registry=registry,
         )
-        for what in ("record", "status", "create", "delete", "event"):
+        for what in ("record", "status", "create", "delete", "event", "annotate"):
             self._writes.labels(what)
 
     def set_training(self, key: Key, snapshot: TrainingSnapshot) -> None:

@@ -15,7 +15,7 @@ COORDINATOR, ADMINISTRATOR, OWNER = "The coordinator", "The cluster's administra
 _PASSING = frozenset(
     {"", "Downloading", "Uploading", "UploadOverdue", "Queued", "Fetching", "ModelDamaged"}
     | {"Disrupted", "NodeLost", "PodRejected", "ResultLost", "Late", "Removed", "RoundGivenUp"}
-    | {"MultiAttach"}
+    | {"MultiAttach", "PullingImage"}
 )
 """Reasons of tasks that need nobody's help."""
 
@@ -30,6 +30,7 @@ _OF_COORDINATOR = {
     "GatewayMissing": "must set up the gateway, to which the sites connect",
     "ExchangeFull": "must make room on the volume for models and updates",
     "ExchangeFailed": "must repair the volume for models and updates",
+    "GlobalModelLost": "must restore the volume for models and updates",
     "BaseModelDamaged": "must check its copy of the base model",
 }
 _ANSWER = "must allow or refuse the request"

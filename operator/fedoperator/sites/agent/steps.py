@@ -15,6 +15,7 @@ from fedoperator.rounds import old_image, privacy_unit
 from fedoperator.rounds.observed import (
     DOWNLOAD_FAILING,
     DOWNLOADING,
+    PULLING_IMAGE,
     UPLOAD_FAILING,
     UPLOADING,
     Problem,
@@ -209,7 +210,8 @@ def _redact_failure(what: str, problem: Problem) -> str:
 
 
 def _pending_progress(problem: Problem | None) -> Progress:
-    if problem is None:
+    # An older coordinator takes every reason that it does not know for one that blocks the task.
+    if problem is None or problem.reason == PULLING_IMAGE:
         return Progress()
     return Progress(reason=problem.reason, message=_redact(problem))
 

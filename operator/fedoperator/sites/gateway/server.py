@@ -33,7 +33,7 @@ from fedoperator.protocol.notices import (
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.protocol.routes import Route
 from fedoperator.resources.metadata import format_time
-from fedoperator.rounds.observed import SITE_AWAY, UPLOAD_FAILING, UPLOADING
+from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, SITE_AWAY, UPLOAD_FAILING, UPLOADING
 from fedoperator.sites.gateway import check_handlers, health, request_body, versions
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.confirmations import ConfirmationTracker
@@ -41,6 +41,7 @@ from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.gateway.errors import RequestError, error_middleware
 from fedoperator.sites.gateway.joining import JoinHandler
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
+from fedoperator.sites.gateway.lost_models import LostModels
 from fedoperator.sites.gateway.model_files import find_model, may_reappear
 from fedoperator.sites.gateway.notice_board import NoticeBoard
 from fedoperator.sites.gateway.patches import PatchHandlers, describe_patches
@@ -84,6 +85,7 @@ class Gateway:
         self.notices = NoticeBoard(exchange)
         self.confirmations = ConfirmationTracker()
         self._liveness_timeout = liveness_timeout
+        self._lost_models = LostModels(exchange, liveness_timeout)
         self.liveness = SiteLiveness(liveness_timeout)
         self.slots: defaultdict[str, AgentSlot] = defaultdict(AgentSlot)
         self.records = SiteRecords()
@@ -139,6 +141,9 @@ class Gateway:
         """Put the tasks of silent sites on hold and confirm the others, until cancelled."""
         while True:
             await asyncio.sleep(self._liveness_timeout.total_seconds() / 20)
+            by_site = self._store.tasks_by_site()
+            tasks = [task for own in by_site.values() for task in own.values()]
+            await asyncio.to_thread(self._lost_models.check, tasks)
             for site in list(self._store.tasks_by_site()):
                 await self._review_tasks(site)
 
@@ -147,7 +152,9 @@ class Gateway:
             # Look each task up afresh, because the site may report during the previous write.
             if (task := self._store.tasks_by_site().get(site, {}).get(name)) is None:
                 continue
-            progress = self.liveness.review(site, task.progress, task.offer.task.deadline)
+            progress = self._lost_models.review(task)
+            if progress.reason != GLOBAL_MODEL_LOST:
+                progress = self.liveness.review(site, progress, task.offer.task.deadline)
             if progress != task.progress:
                 with contextlib.suppress(RequestError):
                     # Ignore a withdrawn task; `monitor_liveness` repeats a failed write.
@@ -300,6 +307,7 @@ class Gateway:
         if is_held and progress.reason in (UPLOADING, UPLOAD_FAILING):
             # The gateway knows better than the site what stops this upload.
             progress = progress.with_hold(current.reason, current.message)
+        progress = self._lost_models.review(replace(task, progress=progress))
         await update_progress(self._store, task, progress)
         return web.Response(status=204)
 

@@ -1,0 +1,136 @@
+"""Blocks a training whose global model is lost, and keeps that from counting against anybody.
+
+The operator cannot see the exchange volume, so it goes by what all tasks that read the model say.
+One participant alone may have a broken mount or a faulty site, and its failures count as usual.
+"""
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round import FederatedRound, Rounds, TaskStatus
+from fedoperator.api.training import Training
+from fedoperator.rounds import last_failure, retry
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure, Problem
+from fedtrain.contract import Role
+
+READING_TIME = timedelta(minutes=10)
+"""A task that has run for this long without failing is taken to have read the model."""
+
+_UNREADABLE = frozenset({"BaseUnreadable", "BaseDigestMismatch", "BaseCorrupt", GLOBAL_MODEL_LOST})
+_READERS = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
+
+_WAY_OUT = (
+    "restore the exchange volume from a snapshot, and the training continues. Without one, import "
+    "an earlier model or an export into a new training with spec.model.claimName and path, or "
+    "train again from the start"
+)
+
+
+def explain_waiting(training: Training, problem: Problem) -> Problem:
+    """Keep the user from replacing a missing exchange claim with an empty one."""
+    claim = training.spec.exchange.claim_for(training.name)
+    if problem.missing_claim != claim or training.status.global_model is None:
+        return problem
+    message = f"PersistentVolumeClaim {claim!r} does not exist, and an empty one will not help"
+    return Problem(reason=GLOBAL_MODEL_LOST, message=message)
+
+
+def excuse_failures(context: Context, rnd: FederatedRound) -> FederatedRound:
+    """Retry for free the tasks that failed because nobody can read the model."""
+    training = context.training
+    roles = {role for role, tasks in _group_readers(training, rnd) if _is_lost(training, tasks)}
+
+    def excuse(role: Role, task: TaskStatus) -> TaskStatus:
+        is_blamed = task.state in ("Retrying", "Failed") and task.failure != Failure.FREE
+        if role not in roles or not is_blamed:
+            return task
+        return task.with_state(
+            "Retrying",
+            GLOBAL_MODEL_LOST,
+            task.message,
+            failures=0,
+            failure=Failure.FREE.value,
+            not_before=truncate_time(context.now + retry.backoff(task.attempt)),
+        )
+
+    return rnd.replace(status=rnd.status.map_tasks(excuse)) if roles else rnd
+
+
+def find_blocker(context: Context, rounds: Rounds) -> Problem | None:
+    """The problem of a training whose model nobody can read, also while its tasks try again."""
+    training, model = context.training, context.training.status.global_model
+    if model is None:
+        return None
+    for rnd in rounds.values():
+        for _, tasks in _group_readers(training, rnd):
+            if _is_lost(training, tasks) and not _is_read(tasks, context.now):
+                cause = _find_cause(training, tasks[0])
+                lost = f"nobody can read the global model of round {model.round} ({cause})"
+                return Problem(reason=GLOBAL_MODEL_LOST, message=f"{lost}; {_WAY_OUT}")
+    return None
+
+
+def may_be_lost(context: Context, participants: Sequence[TaskStatus]) -> bool:
+    """Whether some participants cannot read the model, and the others have yet to show that they
+    can. Until then a missed quorum must not end the training."""
+    failed = [task for task in participants if task.is_lost and task.state != "Dropped"]
+    if not failed or any(_find_cause(context.training, task) is None for task in failed):
+        return False
+    return any(task.is_open for task in participants) and not _is_read(participants, context.now)
+
+
+def list_moments(training: Training, rnd: FederatedRound) -> Iterator[datetime]:
+    """The times at which a running task ends the doubt about the model."""
+    for _, tasks in _group_readers(training, rnd):
+        if any(_find_cause(training, task) is not None for task in tasks):
+            yield from _list_reading_ends(tasks)
+
+
+def describe_way_out(task: TaskStatus) -> str:
+    """What to add to the message of a training whose aggregation keeps failing."""
+    return f"; {_WAY_OUT}" if task.reason in _UNREADABLE else ""
+
+
+def _group_readers(
+    training: Training, rnd: FederatedRound
+) -> Iterator[tuple[Role, list[TaskStatus]]]:
+    """A round's tasks by role, unless the training no longer needs the model that they read."""
+    newest = training.status.global_model
+    if newest is None or rnd.spec.round < newest.round:
+        return
+    groups: dict[Role, list[TaskStatus]] = {}
+    for role, task in rnd.status.tasks():
+        if role in _READERS and task.state != "Dropped":
+            groups.setdefault(role, []).append(task)
+    yield from groups.items()
+
+
+def _is_lost(training: Training, tasks: Sequence[TaskStatus]) -> bool:
+    witnesses = min(2, len(training.spec.participants))
+    return len(tasks) >= witnesses and all(_find_cause(training, t) is not None for t in tasks)
+
+
+def _find_cause(training: Training, task: TaskStatus) -> str | None:
+    """What the task last said about a model that it cannot read, if that is its problem."""
+    if not (task.is_open or task.state == "Failed"):
+        return None
+    reasons = _UNREADABLE
+    if training.status.base is not None:  # a fetched base model is on the exchange volume, too
+        reasons |= {"BaseModelMissing"}
+    if task.reason in reasons:
+        return task.message
+    failure = last_failure.parse(task.last_failure)
+    return failure.message if failure.reason in reasons else None
+
+
+def _is_read(tasks: Sequence[TaskStatus], now: datetime) -> bool:
+    has_reported = any(task.state == "Reported" for task in tasks)
+    return has_reported or any(now >= end for end in _list_reading_ends(tasks))
+
+
+def _list_reading_ends(tasks: Sequence[TaskStatus]) -> Iterator[datetime]:
+    for task in tasks:
+        if task.state == "Running" and task.started_at is not None:
+            yield task.started_at + READING_TIME

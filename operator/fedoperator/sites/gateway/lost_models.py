@@ -1,0 +1,49 @@
+"""Tells the operator about a global model that is gone. Sites cannot, because the gateway does not
+offer them a task without its model."""
+
+import os
+import time
+from collections.abc import Iterable
+from datetime import timedelta
+from pathlib import Path
+
+from fedoperator.protocol.offers import Progress
+from fedoperator.rounds.observed import GLOBAL_MODEL_LOST
+from fedoperator.sites.gateway.model_files import may_reappear
+from fedoperator.sites.gateway.task_store import SiteTask
+from fedtrain.contract import MANIFEST_FILE, ParticipantTask, training_folder
+
+
+class LostModels:
+    """A model counts as lost after `patience`, because a network volume may show it late."""
+
+    def __init__(self, exchange: Path, patience: timedelta) -> None:
+        self._exchange = exchange
+        self._patience = patience.total_seconds()
+        self._missing_since: dict[Path, float] = {}
+
+    def check(self, tasks: Iterable[SiteTask]) -> None:
+        """Look for the models of the tasks that have not started. This waits for the volume."""
+        waiting = (task.offer.task for task in tasks if task.progress.state == "Pending")
+        readers = {self._locate(task): task for task in waiting}
+        now, missing = time.monotonic(), {}
+        for folder, task in readers.items():
+            is_there = os.path.exists(folder / MANIFEST_FILE)
+            if not is_there and may_reappear(task, self._exchange):
+                missing[folder] = self._missing_since.get(folder, now)
+        self._missing_since = missing
+
+    def review(self, task: SiteTask) -> Progress:
+        """A task's progress, which is on hold for as long as its model is lost."""
+        progress, model = task.progress, task.offer.task.model
+        is_held = progress.reason == GLOBAL_MODEL_LOST
+        since = self._missing_since.get(self._locate(task.offer.task))
+        if model is None or since is None or progress.state != "Pending":
+            return progress.without_hold() if is_held and progress.own is not None else progress
+        if is_held or time.monotonic() - since < self._patience:
+            return progress
+        return progress.with_hold(GLOBAL_MODEL_LOST, f"the gateway cannot find {model.path}")
+
+    def _locate(self, task: ParticipantTask) -> Path:
+        folder = self._exchange / training_folder(task.training, task.uid)
+        return folder / task.model.path if task.model is not None else folder
