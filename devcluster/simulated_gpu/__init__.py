@@ -34,6 +34,7 @@ def build_environment(
     hollow: bool = False,
     driver: int = 13020,
     capability: int = 89,
+    real_nccl: bool = False,
 ) -> dict[str, str]:
     """This process's environment, changed so that a subprocess and its children see simulated GPUs.
 
@@ -44,6 +45,7 @@ def build_environment(
             memory of a model of any size.
         driver: The newest CUDA version that the driver supports; 12080 is CUDA 12.8.
         capability: The cards' compute capability; 70 is a V100's, and 89 an RTX 4090's.
+        real_nccl: Keep the real NCCL, which cannot run here, to see its errors at the start.
     """
     if not 0 <= count <= MAX_CARDS:
         raise report.DevclusterError(f"cannot simulate {count} GPUs; use 0 to {MAX_CARDS}")
@@ -62,6 +64,7 @@ def build_environment(
         f"{PREFIX}HOLLOW": str(int(hollow)),
         f"{PREFIX}DRIVER": str(driver),
         f"{PREFIX}CAPABILITY": str(capability),
+        f"{PREFIX}REAL_NCCL": str(int(real_nccl)),
     }
 
 

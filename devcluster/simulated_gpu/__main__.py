@@ -25,6 +25,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--hollow", action="store_true", help="allocate large tensors, but do not compute them")
     add("--driver", type=int, default=13020, help="the driver's CUDA version (default: 13020)")
     add("--capability", type=int, default=89, help="compute capability (default: 89)")
+    add("--real-nccl", action="store_true", help="keep NCCL, to see its errors at the start")
     add("--unless-real", action="store_true", help="use this machine's GPUs if it has any")
     add("command", nargs=argparse.REMAINDER, metavar="COMMAND...")
     arguments = parser.parse_args()

@@ -85,8 +85,8 @@ def install(package: str) -> None:
         _replace_kernels("aten" if package == "torch" else package)
     if package != "torch":
         return
-    create_group = distributed_c10d._new_process_group_helper
-    distributed_c10d._new_process_group_helper = functools.partial(_replace_nccl, create_group)
+    if os.environ.get("SIMULATED_GPU_REAL_NCCL") != "1":
+        _replace_nccl()
     torch.cuda._device_count_nvml = lambda: -1  # NVML would count the machine's real cards
     torch.backends.cudnn.enabled = False
     torch.backends.cuda.enable_cudnn_sdp(False)
@@ -118,18 +118,18 @@ def _call_by_name(kernel: Callable[..., Any], op: Any, /, *args: Any, **kwargs: 
     return kernel(**dict(zip(names, args, strict=False)), **kwargs)
 
 
-def _replace_nccl(
-    create: Callable[..., Any],
-    size: int,
-    rank: int,
-    ranks: Any,
-    backend: str,
-    *args: Any,
-    **kw: Any,
-) -> Any:
-    """Create a process group in which Gloo stands in for NCCL, and like it refuses CPU tensors."""
-    backend = "cuda:gloo" if backend == "nccl" else backend.replace("nccl", "gloo")
-    return create(size, rank, ranks, backend, *args, **kw)
+def _replace_nccl() -> None:
+    """Let Gloo stand in for both of torch's NCCL classes, of which torch still picks one."""
+    c10d: Any = distributed_c10d
+
+    class StandIn:
+        Options = c10d.ProcessGroupNCCL.Options
+
+        def __new__(cls, store: Any, rank: int, size: int, options: Any, *device: Any) -> Any:
+            return c10d.ProcessGroupGloo(store, rank, size, timeout=options._timeout)
+
+    c10d.ProcessGroupNCCL = c10d.ProcessGroupNCCL2 = StandIn
+    c10d._get_split_source = lambda *_: None  # only a real NCCL group can be split into another
 
 
 def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
