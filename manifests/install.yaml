@@ -4861,8 +4861,9 @@ spec:
                     title: duration
                     type: string
                     description: Longest time that a rank may take for one step (rnd.step). After
-                      that, the attempt fails with a message that names the rank. By default, there
-                      is no limit.
+                      that, the attempt fails with a message that names the rank. It covers a recipe's
+                      first step, but not loading, tokenizing or sizing micro-batches. A script is
+                      watched from its first rnd.step or rnd.alive. By default, there is no limit.
                   volumes:
                     items:
                       description: A volume, mounted at one path, from exactly one source in the namespace
@@ -5941,7 +5942,9 @@ spec:
                           title: duration
                           type: string
                           description: Longest time that a rank may take for one step (rnd.step).
-                            After that, the attempt fails with a message that names the rank. By default,
+                            After that, the attempt fails with a message that names the rank. It covers
+                            a recipe's first step, but not loading, tokenizing or sizing micro-batches.
+                            A script is watched from its first rnd.step or rnd.alive. By default,
                             there is no limit.
                         volumes:
                           items:
@@ -7717,8 +7720,10 @@ spec:
                             title: duration
                             type: string
                             description: Longest time that a rank may take for one step (rnd.step).
-                              After that, the attempt fails with a message that names the rank. By
-                              default, there is no limit.
+                              After that, the attempt fails with a message that names the rank. It
+                              covers a recipe's first step, but not loading, tokenizing or sizing
+                              micro-batches. A script is watched from its first rnd.step or rnd.alive.
+                              By default, there is no limit.
                           volumes:
                             items:
                               description: A volume, mounted at one path, from exactly one source

@@ -15,6 +15,9 @@ from fedtrain.errors import ContractError
 from fedtrain.privacy import budget, ledger
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.ordinary import OrdinaryLoop
+from fedtrain.recipes.training.private import PrivateLoop
+from fedtrain.supervisor.heartbeat import Heartbeat
 from tests.support.participant.progress import watch_progress
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import watch_steps
@@ -78,6 +81,27 @@ def test_a_round_continues_after_sigterm(site, private):
         (file,) = site.federation.scratch.rglob("metrics.jsonl")
         first, second = (json.loads(line) for line in file.read_text().splitlines())
         assert first | {"attempt": 3} == second
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_hang_detection_covers_the_first_step_but_not_the_preparation(site, private):
+    loop = PrivateLoop if private else OrdinaryLoop
+    beats, seen, prepare, take = [False], {}, SFT.prepare_records, loop._take_step
+
+    def note_preparation(*given, **named):
+        seen["preparation"] = beats[-1]
+        return prepare(*given, **named)
+
+    def note_step(*given):
+        seen["step"] = beats[-1]
+        return take(*given)
+
+    site.patch.setattr(Heartbeat, "beat", lambda *_, watched, saves: beats.append(watched))
+    site.patch.setattr(SFT, "prepare_records", note_preparation)
+    site.patch.setattr(loop, "_take_step", note_step)
+    task = site.task(steps=1)
+    site.run(make_private(task) if private else task)
+    assert seen == {"preparation": False, "step": True}
 
 
 @pytest.mark.promise

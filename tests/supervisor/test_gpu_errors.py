@@ -21,6 +21,9 @@ REMOTE = (
     "ncclRemoteError: A call failed possibly due to a network error or a remote process exiting "
     "prematurely."
 )
+SYSTEM_2 = "unhandled system error (run with NCCL_DEBUG=INFO for details)"
+USAGE_2 = "invalid usage (run with NCCL_DEBUG=WARN for details)"
+CUDA_2 = "unhandled cuda error (run with NCCL_DEBUG=INFO for details)"
 FULL_SHM = (
     "Error while creating shared memory segment /dev/shm/nccl-Ab12Cd (size 9637888), error: "
     "No space left on device (28)"
@@ -35,6 +38,11 @@ def an_error(kind: str, text: str) -> Exception:
 def nccl(kind: str, detail: str) -> Exception:
     head = "NCCL error in: NCCLUtils.cpp:93, see below, NCCL version 2.30.7"
     return an_error("DistBackendError", f"{head}\n{kind}\nLast error:\n{detail}")
+
+
+def nccl2(result: str, detail: str) -> Exception:
+    """As the default backend since torch 2.15 words it."""
+    return RuntimeError(f"NCCL AllReduce failed: {result} \nNCCL Last Error: {detail}")
 
 
 def from_rank(error: Exception, **known: bool) -> Verdict:
@@ -62,6 +70,12 @@ FAULTS = [
     (nccl(USAGE, "Bootstrap : no socket interface found"), "NCCLFailed", "NCCL_SOCKET_IFNAME"),
     (nccl(SYSTEM, "Call to ibv_reg_mr failed"), "NCCLFailed", "ibv_reg_mr"),
     (nccl(CUDA, "Cuda failure 1 'invalid argument'"), "NCCLFailed", "NCCL_DEBUG"),
+    (RuntimeError(f"Failed to get NCCL unique ID: {USAGE_2}"), "NCCLFailed", "NCCL_SOCKET_IFNAME"),
+    (RuntimeError(f"Failed to initialize NCCL communicator: {CUDA_2}"), "NCCLFailed", "this node"),
+    (nccl2(USAGE_2, "Multiple Ranks are using the same GPU"), "NCCLFailed", "set_device"),
+    (nccl2(SYSTEM_2, FULL_SHM), "NCCLFailed", "sharedMemory"),
+    (nccl2(SYSTEM_2, "Call to ibv_reg_mr failed"), "NCCLFailed", "ibv_reg_mr"),
+    (nccl2(CUDA_2, "Failed to CUDA calloc 222000 bytes"), "OutOfGpuMemory", "fsdp"),
     (RuntimeError("Found no NVIDIA driver on your system."), "GPUsMissing", "LD_LIBRARY_PATH"),
     (RuntimeError("The NVIDIA driver on your system is too old"), "GPUsMissing", "580"),
     (RuntimeError("CUDA error: no kernel image is available"), "GPUsMissing", "V100"),
@@ -84,6 +98,10 @@ def test_a_fault_of_this_node_names_its_remedy_and_is_retried(report, error, rea
         nccl(REMOTE, "socketProgress: Connection closed by remote peer north-1<41234>"),
         nccl(SYSTEM, "ncclOsSocketPollConnect to 10.0.0.2<4> failed with error No route to host"),
         nccl(SYSTEM, ""),
+        nccl2(SYSTEM_2, "socketProgress: No route to host"),
+        nccl2(SYSTEM_2, ""),
+        nccl2("remote process exited or there was a network error", ""),
+        RuntimeError("NCCL operation timed out"),
         an_error("DistBackendError", "NCCL communicator was aborted on rank 1."),
     ],
 )
@@ -96,6 +114,19 @@ def test_an_abort_by_nccl_s_watchdog_for_a_fault_of_this_node_is_no_loss_of_peer
     tail = f"{nccl(SYSTEM, FULL_SHM)}\nNCCL communicator was aborted on rank 0."
     result = CommandResult(role=Role.TRAIN, code=-signal.SIGABRT, tail=tail, nodes=2)
     assert decide_verdict(result).message.reason == "NCCLFailed"
+
+
+@pytest.mark.parametrize(("nodes", "reason"), [(1, "NCCLFailed"), (2, "PeersLost")])
+@pytest.mark.parametrize(
+    "tail",
+    [
+        "[Rank 0] Watchdog caught collective operation timeout: WorkNCCL(SeqNum=7)",
+        "Aborting process on rank 0 due to timeout - timeout watchdog detected operation timeout",
+    ],
+)
+def test_a_timeout_of_either_backend_s_watchdog_is_more_than_a_signal(tail, nodes, reason):
+    result = CommandResult(role=Role.TRAIN, code=-signal.SIGABRT, tail=tail, nodes=nodes)
+    assert decide_verdict(result).message.reason == reason
 
 
 def test_a_wrapped_error_is_recognized_by_its_cause():

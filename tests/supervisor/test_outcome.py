@@ -65,7 +65,7 @@ def test_a_command_that_was_asked_to_stop_does_not_count_as_failed() -> None:
 def test_an_abort_by_nccl_s_watchdog_on_several_nodes_is_a_loss_of_peers() -> None:
     tail = "[rank0] Watchdog caught collective operation timeout: WorkNCCL(...)"
     assert decide_verdict(ended(code=-6, tail=tail, nodes=2)).message.reason == "PeersLost"
-    assert decide_verdict(ended(code=-6, tail=tail, nodes=1)).message.reason == "ScriptKilled"
+    assert decide_verdict(ended(code=-6, tail=tail, nodes=1)).message.reason == "NCCLFailed"
 
 
 def test_the_last_exception_in_the_log_speaks_for_a_script_that_never_reached_rounds() -> None:

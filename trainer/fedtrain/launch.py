@@ -200,6 +200,7 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
     """
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
+    environment.setdefault("NCCL_DEBUG", "WARN")  # torch's errors may lack NCCL's explanation
     if BASE_HUB_ENV in environment:
         environment[BASE_NAME_ENV] = environment.pop(BASE_HUB_ENV)
     if environment.get(DATA_CLAIM_ENV):

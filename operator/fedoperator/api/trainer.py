@@ -303,7 +303,9 @@ class _UsualFields(Model):
 
     hang_timeout: Duration | None = None
     """Longest time that a rank may take for one step (rnd.step). After that, the attempt fails with
-    a message that names the rank. By default, there is no limit."""
+    a message that names the rank. It covers a recipe's first step, but not loading, tokenizing or
+    sizing micro-batches. A script is watched from its first rnd.step or rnd.alive. By default,
+    there is no limit."""
 
     volumes: (
         Annotated[list[Volume], Field(max_length=16, json_schema_extra=KEYED_BY_NAME)] | None

@@ -8,6 +8,7 @@ import atexit
 import datetime
 import os
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -16,6 +17,7 @@ TIMEOUT = datetime.timedelta(hours=1)
 dead ranks at once.
 """
 
+_ARRIVED = "fedtrain/arrived/{}"
 _failed = False
 
 
@@ -72,26 +74,68 @@ class GlooRanks:
         return values[0]
 
 
-def join(*, torch_model: bool) -> Ranks:
+def join(*, torch_model: bool, start: Callable[[], Ranks] | None = None) -> Ranks:
     """Connect this process with the other ranks of its participant; collective.
 
     Under torchrun this also initializes torch.distributed (NCCL for CUDA tensors, gloo for CPU
     tensors), so DDP and FSDP work without further calls. A script that needs other backends calls
     `init_process_group` itself, before `rounds(...)`.
+
+    Args:
+        start: Called in place of `meet().create_group()`, if there is no group yet.
     """
     world = int(os.environ.get("WORLD_SIZE", "1"))
     by_torchrun = "RANK" in os.environ and "MASTER_ADDR" in os.environ
     wanted = by_torchrun and (world > 1 or torch_model)
     if not wanted and "torch.distributed" not in sys.modules:
         return SingleRank()
-    import torch
     import torch.distributed as dist
 
     if not dist.is_available() or not (wanted or dist.is_initialized()):
         return SingleRank()
-    if not dist.is_initialized():
-        dist.init_process_group("cpu:gloo,cuda:nccl" if torch.cuda.is_available() else "gloo")
+    if dist.is_initialized():
+        return _connect_ranks()
+    return meet().create_group() if start is None else start()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Meeting:
+    """All ranks have arrived, and have no group yet. notes: what each has said, in rank order."""
+
+    store: Any
+    rank: int
+    notes: list[str]
+
+    def create_group(self) -> Ranks:
+        """Make torch's default group; collective."""
+        import torch
+
+        dist: Any = torch.distributed
+        backend = "cpu:gloo,cuda:nccl" if torch.cuda.is_available() else "gloo"
+        own = dist.PrefixStore("default_pg", self.store)  # as torch does with its own store
+        dist.init_process_group(backend, store=own, rank=self.rank, world_size=len(self.notes))
         atexit.register(_destroy_process_group)
+        return _connect_ranks()
+
+    def forget(self) -> None:
+        """Let ranks that torchrun restarts meet again. Call it only after a collective."""
+        self.store.delete_key(_ARRIVED.format(self.rank))
+
+
+def meet(note: str = "") -> Meeting:
+    """Wait for all ranks in torch's store, because NCCL may connect as soon as a group is made."""
+    from torch.distributed.rendezvous import rendezvous
+
+    store, rank, world = next(rendezvous("env://", timeout=TIMEOUT))
+    keys = [_ARRIVED.format(number) for number in range(world)]
+    store.set(keys[rank], note)
+    store.wait(keys, TIMEOUT)
+    return Meeting(store=store, rank=rank, notes=[store.get(key).decode() for key in keys])
+
+
+def _connect_ranks() -> Ranks:
+    import torch.distributed as dist
+
     if dist.get_world_size() == 1:
         return SingleRank()
     group = dist.new_group(backend="gloo", timeout=TIMEOUT)

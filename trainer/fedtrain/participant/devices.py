@@ -81,6 +81,23 @@ def check_gpus(*, one_per_rank: bool = False) -> None:
             raise TryAgain(gpu_errors.GPUS_MISSING, f"{found}: {gpu_errors.NO_KERNELS}")
 
 
+def find_gpu_to_check(model: Any) -> int | None:
+    """The GPU on which a script's rank would use NCCL, or None if the script may never use it.
+
+    That is so for a single rank, for a model on the CPU, and for a model on another GPU than the
+    one to which torch binds the rank's group.
+    """
+    if int(os.environ.get("WORLD_SIZE", "1")) == 1 or not hasattr(model, "named_parameters"):
+        return None
+    import torch
+
+    used = {weight.device.index for _, weight in model.named_parameters() if weight.is_cuda}
+    if not used:
+        return None
+    own = int(os.environ.get("LOCAL_RANK", "0")) % torch.cuda.device_count()
+    return own if own in used else None
+
+
 def explain_missing_gpus(software: Software) -> str:
     """Why torch sees no GPU at all, and what to change."""
     if software.rocm:

@@ -18,7 +18,7 @@ from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.models.factory import create_weights, zero_proximal
-from fedtrain.participant import devices, seeds
+from fedtrain.participant import devices, gpu_check, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Store
@@ -86,7 +86,8 @@ def rounds(
         _install_excepthook()
     first = read_task()
     devices.check_script(model)
-    ranks = SyncedRanks(collective.join(torch_model=not isinstance(model, Mapping)))
+    start = gpu_check.choose_start(devices.find_gpu_to_check(model))
+    ranks = SyncedRanks(collective.join(torch_model=not isinstance(model, Mapping), start=start))
     if first is None:
         yield from _run_standalone(model, evaluate, personal, personal_optimizer, ranks)
         return

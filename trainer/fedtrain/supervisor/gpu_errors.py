@@ -3,6 +3,8 @@
 The text is all that the launcher has of a script that fails before it enters `rounds`.
 """
 
+import ctypes
+import os
 import re
 from dataclasses import dataclass
 
@@ -32,6 +34,17 @@ NO_DEVICE = (
     "the driver offers no usable GPU; check trainer.resources.limits, CUDA_VISIBLE_DEVICES, and "
     "nvidia-smi on the node"
 )
+BROKEN_PATH = (
+    "in trainer.env, try NCCL_P2P_DISABLE=1 for the GPUs of one node, NCCL_SOCKET_IFNAME or "
+    "NCCL_IB_DISABLE=1 between nodes, and NCCL_DEBUG=INFO to see why"
+)
+ABORTED = (
+    "a collective of NCCL timed out or failed; set trainer.hangTimeout to find a rank that hangs, "
+    "or NCCL_DEBUG=INFO in trainer.env to see NCCL's log"
+)
+
+_LAST_ERROR = r"(?:Last error: *\n|NCCL Last Error: )"
+"""What precedes NCCL's own words, in torch's old backend and in the default one since 2.15."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +60,7 @@ class Fault:
         tell the length of a record."""
         if self.reason == OUT_OF_GPU_MEMORY:
             return f"{self.advice}{location}"
-        detail = re.search(r"Last error: *\n(\S.*)", error)  # NCCL's own words
+        detail = re.search(rf"{_LAST_ERROR}(\S.*)", error)
         detail = detail or re.search(f"(?m)^(.*(?:{self.pattern}).*)", error)
         assert detail is not None, "the error is of this kind"
         return f"{self.advice}: {detail[1]}{location}"
@@ -89,7 +102,7 @@ _FAULTS = (
     ),
     Fault(
         NCCL_FAILED,
-        r"no socket interface found",
+        r"no socket interface found|Failed to get NCCL unique ID: invalid usage",
         "NCCL finds no network interface; check NCCL_SOCKET_IFNAME in trainer.env",
     ),
     Fault(
@@ -97,11 +110,25 @@ _FAULTS = (
         # A lost peer causes system and internal errors too, but then their detail is about the
         # network, or missing.
         r"nccl(UnhandledCudaError|InvalidUsage|InvalidArgument):"
-        r"|nccl(System|Internal)Error:.*\nLast error: *\n"
-        r"(?!.*(?i:socket|connect|peer|remote|proxy|completion))\S",
+        r"|(unhandled cuda error|invalid usage|invalid argument) \(run with NCCL_DEBUG"
+        r"|(nccl(System|Internal)Error:|unhandled system error|to the NCCL developers).*\s*"
+        rf"{_LAST_ERROR}(?!.*(?i:socket|connect|peer|remote|proxy|completion))\S",
         "NCCL failed on this node; set NCCL_DEBUG=INFO in trainer.env to see why",
     ),
 )
+
+
+def add_nccl_detail(error: str) -> str:
+    """Add NCCL's own words to the text of an error that this process has just had, if it lacks
+    them. torch's new backend leaves them out if NCCL fails to start."""
+    if not re.search(r"Failed to (get|initialize) NCCL", error) or re.search(_LAST_ERROR, error):
+        return error
+    try:
+        get_last_error = ctypes.CDLL("libnccl.so.2", os.RTLD_NOLOAD).ncclGetLastError
+    except (OSError, AttributeError):  # this torch has NCCL built in, or uses AMD's RCCL
+        return error
+    get_last_error.restype = ctypes.c_char_p
+    return f"{error}\nNCCL Last Error: {get_last_error(None).decode(errors='replace')}"
 
 
 def find_fault(error: str) -> Fault | None:

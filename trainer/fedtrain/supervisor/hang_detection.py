@@ -1,9 +1,9 @@
 """Finds a rank that makes no progress, names it, and ends the command instead of waiting.
 
-The launcher watches each rank's heartbeat from its first `rnd.step` to its `rnd.submit`, and asks
-all ranks for their stacks if one takes no step for `trainer.hangTimeout`. Ranks train in lockstep,
-so they all stop when one hangs. The hung one has taken fewer steps than the others, does not
-answer, or is outside the collective in which the others wait.
+The launcher watches each rank's heartbeat from its first `rnd.step` or `rnd.alive` to its
+`rnd.submit`, and asks all ranks for their stacks if one takes no step for `trainer.hangTimeout`.
+Ranks train in lockstep, so they all stop when one hangs. The hung one has taken fewer steps than
+the others, does not answer, or is outside the collective in which the others wait.
 """
 
 import re

@@ -34,11 +34,14 @@ TERMINATED = "Terminated"
 _PUBLISHED = "-published"
 _BUDGET = "-budget"
 
+_WATCHDOG = r"[Ww]atchdog caught collective operation timeout|Aborting process on rank \d+"
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
 _LOST_TEXT = re.compile(
     r"Connection (closed|reset|refused)|closed by peer|Broken pipe|remote process exited"
     r"|failed to recv|[Ss]ocketPollConnect|NCCL communicator was aborted|Rendezvous\w*Error"
-    r"|Timed out waiting \d+ms for (recv|send)|[Ww]atchdog caught collective operation timeout"
+    r"|Timed out waiting \d+ms for (recv|send)|NCCL operation (failed|timed out)"
+    rf"|{_WATCHDOG}"
+    r"|(unhandled system error \(run with|report this issue to the) NCCL"
 )
 _EXCEPTION_LINE = re.compile(r"^([A-Za-z_][\w.]*(?:Error|Exception|Interrupt|Failure)): (.*)$")
 _RANK_PREFIX = re.compile(r"^\[rank\d+\]: ?", re.MULTILINE)
@@ -74,6 +77,11 @@ class Outcome:
         with contextlib.suppress(OSError):
             atomic.replace_file(path, json.dumps(asdict(self)))
 
+    def withdraw(self) -> None:
+        """Remove an outcome that was written in advance, because the rank has not failed."""
+        if (prefix := os.environ.get(OUTCOME_ENV)) is not None:
+            Path(f"{prefix}.{self.rank}").unlink(missing_ok=True)
+
 
 def mark_published() -> None:
     """Write a file that tells `fedtrain.launch` that a result was published.
@@ -107,10 +115,14 @@ def from_exception(error: BaseException, rank: int) -> Outcome:
     """Make the outcome of a rank that an uncaught exception ends."""
     at = time.monotonic()
     if isinstance(error, FedtrainError):
-        return Outcome(exit=error.exit, reason=error.reason, message=str(error), rank=rank, at=at)
+        reason, text = error.reason, str(error)
+        lost = reason == gpu_errors.NCCL_FAILED and is_peer_failure(error)
+        return Outcome(
+            exit=error.exit, reason=reason, message=text, rank=rank, lost_peers=lost, at=at
+        )
     location = _describe_location(error.__traceback__)
     for cause in _list_causes(error):
-        text = f"{type(cause).__name__}: {cause}"
+        text = gpu_errors.add_nccl_detail(f"{type(cause).__name__}: {cause}")
         if fault := gpu_errors.find_fault(text):
             message = fault.describe(text, location)
             return Outcome(
@@ -254,6 +266,13 @@ def _decide_without_outcome(result: CommandResult) -> Verdict:
     fault = gpu_errors.find_fault(error)
     if fault and (not killed or fault.reason == gpu_errors.NCCL_FAILED):
         return Verdict.failure(Exit.TRY_AGAIN, fault.reason, fault.describe(error))
+    unfinished = [one for one in result.outcomes if one.reason == gpu_errors.NCCL_FAILED]
+    if unfinished and killed != signal.SIGKILL:
+        # The first all-reduce failed, and no rank of this node knows why. Another node may.
+        reason, message = unfinished[0].reason, unfinished[0].message
+        return Verdict.failure(Exit.TRY_AGAIN, reason, message, linger=result.nodes > 1)
+    if killed == signal.SIGABRT and result.nodes == 1 and re.search(_WATCHDOG, result.tail):
+        return Verdict.failure(Exit.TRY_AGAIN, gpu_errors.NCCL_FAILED, gpu_errors.ABORTED)
     if result.nodes > 1 and not killed and not lost and _LOST_TEXT.search(last):
         lost = last
     if killed == signal.SIGABRT and result.nodes > 1 and _LOST_TEXT.search(result.tail):

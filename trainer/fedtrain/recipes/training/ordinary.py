@@ -93,6 +93,7 @@ class OrdinaryLoop:
         recent: list[float] = []
         in_a_row = 0
         self._model.train()
+        runner.watch_steps(rnd)
         clock.start()
         for batch in batches:
             if clock.is_over:

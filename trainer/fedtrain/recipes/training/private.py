@@ -49,6 +49,7 @@ class PrivateLoop:
         losses, count = logged = rnd.resume(optimizer=self.optimizer).get("losses", (0.0, 0))
         before, total = (rnd.number - 1) * steps.planned, tuning.rounds * steps.planned
         model.train()
+        runner.watch_steps(rnd)
         while steps.taken < steps.planned:
             rate = tuning.learning_rate * tuning.scale_learning_rate(before + steps.taken, total)
             set_learning_rate(self.optimizer, rate)

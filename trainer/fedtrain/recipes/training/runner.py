@@ -12,6 +12,8 @@ from fedtrain.contract import RECIPES
 from fedtrain.contract.passes import Shape
 from fedtrain.distributed import collective
 from fedtrain.log import log
+from fedtrain.participant import gpu_check
+from fedtrain.participant.round import Round
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.attention import RecordAttention
 from fedtrain.recipes.training.attention_check import choose_attention
@@ -57,10 +59,12 @@ class ModelRunner:
         if recipe.optimizes_steps:
             # cuDNN builds a graph for each shape, and decoding has a new one for most tokens.
             torch.backends.cuda.enable_cudnn_sdp(False)
-        self.ranks = collective.join(torch_model=True)
+        start = gpu_check.choose_start(self.device.index)
+        self.ranks = collective.join(torch_model=True, start=start)
         self.is_sharded = fsdp and self.ranks.world > 1
         self.is_replicated = not fsdp and self.ranks.world > 1
         with place_model(recipe.model, self.device, sharded=self.is_sharded, bf16=bf16):
+            self.wait_for_ranks()  # placing the model reads its files
             recipe.inspect_model()
             if packing:
                 check_packing(recipe.model)
@@ -86,6 +90,15 @@ class ModelRunner:
     def sum_ranks(self, *values: Any) -> list[Any]:
         """The sum of each number or NumPy array over all ranks; collective."""
         return [sum(each) for each in zip(*self.ranks.gather(values), strict=True)]
+
+    def wait_for_ranks(self) -> None:
+        """Wait up to an hour for slower ranks, where NCCL would wait for 30 minutes; collective."""
+        self.ranks.gather(None)
+
+    def watch_steps(self, rnd: Round) -> None:
+        """Let `trainer.hangTimeout` apply, once no rank is preparing any more; collective."""
+        self.wait_for_ranks()
+        rnd.alive()
 
     def log(self, line: str) -> None:
         if self.ranks.rank == 0:
@@ -193,7 +206,7 @@ class ModelRunner:
                 with self.autocast():
                     recipe.predict(self.move(batch))
 
-        self.ranks.gather(None)  # NCCL would wait only ten minutes for a rank that is still reading
+        self.wait_for_ranks()  # some may still be reading their records
         return MemoryProbe(
             recipe=recipe,
             device=self.device,
