@@ -1,12 +1,14 @@
 """On two nodes with disks, each fault of spec.output is named before round 1, and can be cured."""
 
 import json
+import shutil
 from datetime import datetime
 from pathlib import Path
 
 import pytest
 
 from devcluster import shell, stack
+from fedoperator.api.training import Security
 from tests.support.e2e import (
     NAMESPACE,
     a_federation,
@@ -96,13 +98,14 @@ def test_a_taken_path(two_nodes):
 
 def test_wrong_permissions(two_nodes):
     volume = bind("locked", two_nodes.nodes[0])
-    # The kubelet would open any folder of a disk to the pod's group, so this one is read-only.
-    with as_tmpfs(volume, "16m"):
-        shell.run("mount", "-o", "remount,ro", volume)
-        start("locked", two_nodes.image)
-        expect_block("locked", "OutputNotWritable", "permissions")
-        shell.run("mount", "-o", "remount,rw", volume)
-        expect_output("locked")
+    # The kubelet applies fsGroup only to a disk whose root does not have it yet.
+    shutil.chown(volume, group=Security().fs_group)
+    volume.chmod(0o2775)
+    (volume / "team").mkdir(mode=0o755)
+    start("locked", two_nodes.image, path="team/model")
+    expect_block("locked", "OutputNotWritable", "Permission denied")
+    (volume / "team").chmod(0o775)
+    expect_output("locked")
 
 
 def test_a_claim_on_another_node_than_the_data(two_nodes):

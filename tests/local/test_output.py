@@ -1,8 +1,11 @@
 """`fedtrain run` writes spec.output, with the same files as `fedtrain export`."""
 
+import json
+
 import pytest
 
 from fedoperator.cli import main
+from fedtrain.contract import OUTPUT_RECEIPT_FILE
 from tests.support.local.federation import Federation
 
 pytestmark = pytest.mark.processes
@@ -30,3 +33,19 @@ def test_a_taken_folder_blocks_and_another_one_gets_the_files_of_an_export(tmp_p
     again = federation.run("--claim", f"models={volume}", "--claim", f"modles={volume}")
     assert f"output: {volume}" not in again.stdout
     assert "no claim modles" in again.stdout + again.stderr
+
+
+@pytest.mark.thorough
+def test_a_training_without_rounds_writes_a_finished_model_in_another_way(tmp_path):
+    first = Federation(tmp_path).of({"a": []}, rounds=1, output={"claimName": "models"})
+    assert first.run().returncode == 0
+    (tmp_path / "again").mkdir()
+    spec = {"model": {"from": str(first.out)}, "output": {"claimName": "models", "dtype": "bf16"}}
+    second = Federation(tmp_path / "again").of({"a": []}, rounds=0, **spec)
+    done = second.run()
+    assert done.returncode == 0, done.stderr
+    old, new = (
+        json.loads((one.out / "output/linear" / OUTPUT_RECEIPT_FILE).read_text())
+        for one in (first, second)
+    )
+    assert (new["digest"], new["dtype"]) == (old["digest"], "bf16")

@@ -82,3 +82,4 @@ def test_an_edit_of_a_finished_training_is_observed_and_has_no_effect():
     (event,) = cluster.events
     assert (event.reason, event.warning) == ("EditIgnored", True)
     assert "spec.model.from" in event.message
+    assert "spec.output, give that training rounds: 0" in event.message
