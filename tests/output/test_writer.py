@@ -236,7 +236,7 @@ def test_a_merge_is_tried_if_it_is_small_and_else_estimated(a_training, tmp_path
     assert find_verdict("org/not-here") == "OutputUnchecked"
     monkeypatch.setattr(check, "TRIAL_BYTES", 0)
     assert find_verdict(base) == "OutputChecked"
-    monkeypatch.setattr(merge_check, "_read_host_memory", lambda: 200 << 20)
+    monkeypatch.setattr(merge_check, "read_memory_limit", lambda: 200 << 20)
     assert find_verdict(base) == "OutputMayLackMemory"
     assert not list(claim.iterdir())
 

@@ -176,3 +176,14 @@ def test_a_script_that_cannot_connect_is_told_what_allows_it(policy, said, helpe
     cluster.settle()
     failure = cluster.participant(identity.participant).last_failure
     assert ("spec.network.egress" in failure) == helped
+
+
+def test_the_hub_is_ready_only_once_it_listens():
+    """Otherwise the operator would blame a firewall for a hub that is still starting."""
+    cluster = a_resident_cluster(2, rounds=1).in_round(1)
+    probes = {}
+    for key, workload in cluster.workloads.items():
+        pod = jobs.build_job(workload, "controller")["spec"]["template"]["spec"]
+        if probe := pod["containers"][0].get("startupProbe"):
+            probes[key.role] = probe["tcpSocket"]["port"]
+    assert probes == {Role.PREPARE: HUB_PORT}

@@ -5,6 +5,7 @@ import resource
 from pathlib import Path
 
 _MACOS_OPEN_FILES = 10240  # OPEN_MAX in <sys/syslimits.h>
+_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
 def count_cpus() -> int:
@@ -21,6 +22,15 @@ def count_usable_cpus() -> int:
         return max(1, min(count_cpus(), int(quota) // int(period)))
     except (OSError, ValueError):  # There is no such cgroup, or its quota is "max".
         return count_cpus()
+
+
+def read_memory_limit() -> int:
+    """The machine's memory, or the container's limit if that is lower."""
+    sizes = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    for path in _MEMORY_LIMITS:
+        if os.access(path, os.R_OK) and (limit := Path(path).read_text().strip()).isdigit():
+            sizes.append(int(limit))
+    return min(sizes)
 
 
 def raise_file_limit() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import peft
 
+from fedtrain.common.limits import read_memory_limit
 from fedtrain.contract import SCHEMA_FILE
 from fedtrain.files import base_fingerprint
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
@@ -13,7 +14,6 @@ from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.modelfiles import ModelFiles, open_model
 from fedtrain.files.tensorfile import read_text
 from fedtrain.hf.merge_plan import plan_merge
-from fedtrain.participant.devices import _read_host_memory
 
 _BLOCKS = 200 << 20
 """What a merge in blocks of rows takes beside the libraries."""
@@ -25,7 +25,7 @@ def find_shortage(model: Path, weights: Path) -> tuple[int, int] | None:
     with open_model(weights, links=True) as files:
         whole = 4 * sum(info.count for info in files.tensors.values())
         needed = _measure_libraries() + (_BLOCKS if _merges_in_blocks(model, files) else whole)
-    limit = _read_host_memory()
+    limit = read_memory_limit()
     return (needed, limit) if needed > limit else None
 
 

@@ -11,15 +11,13 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
+from fedtrain.common.limits import read_memory_limit
 from fedtrain.contract import GPUS_ENV
 from fedtrain.errors import TryAgain
 from fedtrain.log import log
 from fedtrain.supervisor import gpu_errors
-
-_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,7 +167,7 @@ def _count_given() -> int:
 def _describe_devices(*, use_gpus: bool) -> str:
     """The GPUs that torch sees, or else the CPU, with their memory."""
     if not use_gpus or not (cards := _list_cards()):
-        return f"the CPU ({_format_size(_read_host_memory())})"
+        return f"the CPU ({_format_size(read_memory_limit())})"
     kinds = collections.Counter((card.name, card.total_memory) for card in cards)
     return ", ".join(f"{n} x {name} ({_format_size(size)})" for (name, size), n in kinds.items())
 
@@ -204,15 +202,6 @@ def _find_device_type(parameter: Any) -> str:
     """Where the parameter is used; FSDP may offload its shards to the CPU in between."""
     mesh = getattr(parameter, "device_mesh", None)
     return str(parameter.device.type if mesh is None else mesh.device_type)
-
-
-def _read_host_memory() -> int:
-    """The machine's memory, or the container's limit if that is lower."""
-    sizes = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
-    for path in _MEMORY_LIMITS:
-        if os.access(path, os.R_OK) and (limit := Path(path).read_text().strip()).isdigit():
-            sizes.append(int(limit))
-    return min(sizes)
 
 
 def _format_gpus(count: int) -> str:
