@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from fedtrain.contract import BASE_ENV, DATA_ENV, DATA_LOG
-from fedtrain.errors import DataError
+from fedtrain.errors import DataError, TryAgain
 from fedtrain.participant.round import Round
 from fedtrain.recipes.training.runner import ModelRunner
 from tests.support.recipes.sft import Site, distance, write_script
@@ -55,7 +55,7 @@ def test_three_in_a_row_or_a_whole_round_fail_and_the_retry_resumes_from_a_finit
     resume = Round.resume
     site.patch.setattr(Round, "resume", lambda rnd, **parts: resume(rnd, every=1, **parts))
     spoil(site.patch, *spoiled)
-    with pytest.raises(DataError) as raised:
+    with pytest.raises(DataError if steps > 1 else TryAgain) as raised:
         site.run(site.task(steps=steps))
     assert raised.value.reason == "NotFinite"
     site.run(retry := site.task(1, 2, steps=steps))

@@ -51,3 +51,8 @@ def test_a_participant_still_follows_retries_and_the_quorum():
         cluster.settle()
     assert cluster.participant("north").state == "Failed"
     assert cluster.run_to_end().training.status.phase == "Succeeded"
+
+
+def test_lost_peers_in_between_do_not_start_the_count_again():
+    cluster = fail_init(at_init(), "NCCLFailed", "PeersLost", "NCCLFailed")
+    assert not cluster.active_tasks()

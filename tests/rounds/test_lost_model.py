@@ -102,3 +102,30 @@ def test_nobody_is_told_to_create_an_empty_exchange_claim(claim, reason):
         cluster._replace(key, problem=problem)
     assert get_state(cluster.settle()) == ("Blocked", reason)
     assert ("create it" in cluster.training.status.message) == (claim == "data")
+
+
+@pytest.mark.parametrize("on_miss", ["Retry", "Fail"])
+@pytest.mark.parametrize("north", ["Reported", "Running", "Unschedulable"])
+def test_it_can_be_lost_in_the_middle_of_a_round(on_miss, north):
+    cluster = a_cluster(retries=0, quorum={"minimum": 2, "onMiss": on_miss}).in_round(2)
+    key = cluster.task("north")
+    if north == "Unschedulable":
+        cluster.fail_to_start(key, north)
+    elif north == "Reported":
+        cluster.succeed(key)
+    else:
+        cluster.mark_ready(key)
+    for name in ("south", "east"):
+        cluster.fail(cluster.task(name), reason="BaseUnreadable")
+        cluster.settle()
+    assert get_state(cluster) == ("Blocked", "GlobalModelLost")
+    assert cluster.run_to_end().training.status.phase == "Succeeded"
+
+
+def test_two_faulty_participants_block_nothing_if_the_others_are_a_quorum():
+    cluster = a_cluster(4, retries=0).in_round(1)
+    cluster.mark_ready(cluster.task("west"))
+    for name in ("north", "south"):
+        cluster.fail(cluster.task(name), reason="BaseUnreadable")
+    assert get_state(cluster.settle()) == ("Training", "")
+    assert cluster.participant("north").state == "Failed"

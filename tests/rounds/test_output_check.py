@@ -174,3 +174,36 @@ def test_a_merge_inherits_no_less_memory_than_its_libraries_need(aggregation, ow
     output = {"claimName": "models", "merge": True, "resources": own}
     cluster = checking(a_cluster(output=output, aggregation={"resources": aggregation}))
     assert jobs.choose_resources(cluster.workloads[check_of(cluster)]) == expected
+
+
+def test_a_known_problem_blocks_while_the_next_attempt_waits_in_a_queue():
+    cluster = checking()
+    cluster.fail(check_of(cluster), Failure.CONTRACT, "OutputExists")
+    cluster.settle().advance_time(minutes=1)
+    cluster.mark_queued(check_of(cluster))
+    cluster.settle().advance_time(hours=1)
+    assert state_of(cluster) == (0, "Blocked", "OutputExists")
+
+
+def test_a_conflict_of_volumes_outlasts_a_moment_with_another_reason():
+    cluster = checking()
+    cluster.fail_to_start(check_of(cluster), "VolumeNodeConflict")
+    for _ in range(12):
+        cluster.settle().advance_time(minutes=5)
+    cluster.fail_to_start(check_of(cluster), "Unschedulable")
+    assert state_of(cluster)[0] == 0
+
+
+def test_certain_failures_leave_the_retries_to_doubtful_ones():
+    cluster = checking()
+    for reason in (*["OOMKilled"] * 4, "Error"):
+        cluster.fail(check_of(cluster), Failure.COUNTED, reason)
+        cluster.settle().advance_time(minutes=6)
+    assert state_of(cluster)[0] == 0
+
+
+def test_a_check_that_hangs_ends_with_a_warning():
+    cluster = checking()
+    cluster.mark_ready(check_of(cluster))
+    cluster.now = cluster.settle().last_plan.wake_at
+    assert (state_of(cluster)[0], list_warnings(cluster)) == (1, ["OutputUnchecked"])

@@ -53,12 +53,12 @@ def describe_restored(stored: View, training: Training) -> Problem:
         f"spec.model.claimName: {spec.exchange.claim_for(name)} and "
         f"path: {_find_earlier_folder(stored)}/{contract.GLOBAL_FOLDER}"
     )
-    cost = ", which spends privacy budget again" if spec.budget is not None else ""
+    cost = ". Either way spends more privacy budget" if spec.budget is not None else ""
     message = (
         "this training was restored from a backup and has a new UID, so it cannot continue itself. "
-        f"To continue from its last model, apply a copy with another name, {source}, and without "
-        f"model.init and model.from. To train again from the start{cost}, run "
-        f"`kubectl annotate fedt {name} -n {training.namespace} {ANNOTATION}-`"
+        f"To continue from its last model, apply a copy with another name, only the rounds that "
+        f"are left, no model.init or model.from, and {source}. To train again from the start, run "
+        f"`kubectl annotate fedt {name} -n {training.namespace} {ANNOTATION}-`{cost}"
     )
     return Problem(reason=RESTORED, message=message)
 

@@ -330,7 +330,8 @@ def _next_wake_up(
         for role, task in status.tasks():
             job = context.find_job(role, number, task)
             if not spec.suspend:
-                moments.append(task.not_before if task.state == "Retrying" else None)
+                if task.state == "Retrying" or (role is Role.OUTPUT and task.is_live):
+                    moments.append(task.not_before)
                 moments += deadline.list_moments(context, rnd, role, task)
                 if role is Role.INIT:
                     moments.append(initial_model.turn_ends_at(context, task))

@@ -20,7 +20,9 @@ def record_failure(
 ) -> TaskStatus:
     """Record a failure of `init` with `REASON`, and count only those that came in a row."""
     spec = context.spec
-    if last_failure.parse(task.last_failure, spec.by_name).reason != REASON:
+    before = last_failure.parse(task.last_failure, spec.by_name).reason
+    # A broken link between nodes can give either reason, and an eviction says nothing.
+    if before not in (REASON, "PeersLost") and task.failure != Failure.FREE:
         task = task.replace(failures=0)
     task = retry.record_failure(task, Role.INIT, failure, problem, spec.retries, context.now)
     return task.replace(not_before=context.now) if has_given_up(spec, task) else task
@@ -49,6 +51,6 @@ def describe_way_out(spec: TrainingSpec, init: TaskStatus) -> str:
     if not has_given_up(spec, init):
         return initial_model.describe_way_out(spec)
     return (
-        f"; after {init.failures} such failures the GPUs are released, and nothing is retried. To "
+        f"; after {init.failures} failures the GPUs are released, and nothing is retried. To "
         "try again, suspend the training, repair the node or change trainer.env, and resume it"
     )

@@ -13,19 +13,13 @@ from fedoperator.api.training import Training
 from fedoperator.rounds import last_failure, retry
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure, Problem
-from fedtrain.contract import Role
+from fedtrain.contract import GLOBAL_FOLDER, Role, training_folder
 
 READING_TIME = timedelta(minutes=10)
 """A task that has run for this long without failing is taken to have read the model."""
 
 _UNREADABLE = frozenset({"BaseUnreadable", "BaseDigestMismatch", "BaseCorrupt", GLOBAL_MODEL_LOST})
 _READERS = (Role.TRAIN, Role.EVALUATE, Role.PERSONALIZE)
-
-_WAY_OUT = (
-    "restore the exchange volume from a snapshot, and the training continues. Without one, import "
-    "an earlier model or an export into a new training with spec.model.claimName and path, or "
-    "train again from the start"
-)
 
 
 def explain_waiting(training: Training, problem: Problem) -> Problem:
@@ -40,11 +34,12 @@ def explain_waiting(training: Training, problem: Problem) -> Problem:
 def excuse_failures(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Retry for free the tasks that failed because nobody can read the model."""
     training = context.training
-    roles = {role for role, tasks in _group_readers(training, rnd) if _is_lost(training, tasks)}
+    groups = _group_readers(training, rnd)
+    roles = {role for role, tasks in groups if _list_witnesses(training, role, tasks)}
 
     def excuse(role: Role, task: TaskStatus) -> TaskStatus:
         is_blamed = task.state in ("Retrying", "Failed") and task.failure != Failure.FREE
-        if role not in roles or not is_blamed:
+        if role not in roles or not is_blamed or _find_cause(training, task) is None:
             return task
         return task.with_state(
             "Retrying",
@@ -64,11 +59,12 @@ def find_blocker(context: Context, rounds: Rounds) -> Problem | None:
     if model is None:
         return None
     for rnd in rounds.values():
-        for _, tasks in _group_readers(training, rnd):
-            if _is_lost(training, tasks) and not _is_read(tasks, context.now):
-                cause = _find_cause(training, tasks[0])
-                lost = f"nobody can read the global model of round {model.round} ({cause})"
-                return Problem(reason=GLOBAL_MODEL_LOST, message=f"{lost}; {_WAY_OUT}")
+        for role, tasks in _group_readers(training, rnd):
+            witnesses = _list_witnesses(training, role, tasks)
+            if witnesses and not _is_read(witnesses, context.now):
+                cause = _find_cause(training, witnesses[0])
+                lost = f"the global model of round {model.round} cannot be read ({cause})"
+                return Problem(reason=GLOBAL_MODEL_LOST, message=lost + _describe_remedy(training))
     return None
 
 
@@ -88,9 +84,19 @@ def list_moments(training: Training, rnd: FederatedRound) -> Iterator[datetime]:
             yield from _list_reading_ends(tasks)
 
 
-def describe_way_out(task: TaskStatus) -> str:
+def describe_way_out(training: Training, task: TaskStatus) -> str:
     """What to add to the message of a training whose aggregation keeps failing."""
-    return f"; {_WAY_OUT}" if task.reason in _UNREADABLE else ""
+    return _describe_remedy(training) if task.reason in _UNREADABLE else ""
+
+
+def _describe_remedy(training: Training) -> str:
+    claim = training.spec.exchange.claim_for(training.name)
+    folder = f"{training_folder(training.name, training.uid)}/{GLOBAL_FOLDER}"
+    return (
+        "; restore the exchange volume from a snapshot that has this model, and the training "
+        "continues. From an older snapshot, continue in a new training with spec.model.claimName: "
+        f"{claim} and path: {folder}. Without any, train again from the start"
+    )
 
 
 def _group_readers(
@@ -107,9 +113,25 @@ def _group_readers(
     yield from groups.items()
 
 
-def _is_lost(training: Training, tasks: Sequence[TaskStatus]) -> bool:
-    witnesses = min(2, len(training.spec.participants))
-    return len(tasks) >= witnesses and all(_find_cause(training, t) is not None for t in tasks)
+def _list_witnesses(
+    training: Training, role: Role, tasks: Sequence[TaskStatus]
+) -> list[TaskStatus]:
+    """The tasks that cannot read the model, if that shows it to be lost, and otherwise none.
+
+    The others may have read it before it was lost. So they only speak against a loss if the round
+    can go on with them alone, or if one of them has succeeded after failing to read it.
+    """
+    witnesses = [task for task in tasks if _find_cause(training, task) is not None]
+    if len(witnesses) < min(2, len(training.spec.participants)):
+        return []
+    others = [task for task in tasks if _find_cause(training, task) is None]
+    for task in others:
+        if task.state == "Reported" and last_failure.parse(task.last_failure).reason in _UNREADABLE:
+            return []
+    needed = training.spec.quorum.minimum if role is Role.TRAIN else 1
+    has_reader = any(task.state in ("Running", "Reported") for task in others)
+    able = sum(task.is_open or task.state == "Reported" for task in others)
+    return [] if has_reader and able >= needed else witnesses
 
 
 def _find_cause(training: Training, task: TaskStatus) -> str | None:
@@ -117,7 +139,8 @@ def _find_cause(training: Training, task: TaskStatus) -> str | None:
     if not (task.is_open or task.state == "Failed"):
         return None
     reasons = _UNREADABLE
-    if training.status.base is not None:  # a fetched base model is on the exchange volume, too
+    is_hosted = training.spec.site_for(task.name) is None
+    if is_hosted and training.status.base is not None:  # it is on the exchange volume, too
         reasons |= {"BaseModelMissing"}
     if task.reason in reasons:
         return task.message
@@ -126,8 +149,7 @@ def _find_cause(training: Training, task: TaskStatus) -> str | None:
 
 
 def _is_read(tasks: Sequence[TaskStatus], now: datetime) -> bool:
-    has_reported = any(task.state == "Reported" for task in tasks)
-    return has_reported or any(now >= end for end in _list_reading_ends(tasks))
+    return any(now >= end for end in _list_reading_ends(tasks))
 
 
 def _list_reading_ends(tasks: Sequence[TaskStatus]) -> Iterator[datetime]:

@@ -21,6 +21,8 @@ from fedtrain.contract import OUTPUT_CHECKED, OUTPUT_UNCHECKED, Role
 CONDITION = "OutputWarning"
 PATIENCE = timedelta(minutes=5)
 """How long round 1 waits for the check's pod to start."""
+RUNNING_TIME = timedelta(minutes=15)
+"""How long it waits for a pod that runs, whose volume may hang."""
 
 _OVER_LIMIT = ("OOMKilled", "Evicted")
 _REMOVED = "Removed"
@@ -40,7 +42,7 @@ def advance(context: Context, before: FederatedRound, rnd: FederatedRound) -> Fe
             return rnd
         task = retry.start(exchange_setup.find_orphan(context, Role.OUTPUT, 0))
     elif context.spec_changed and not _is_new(task):
-        task = retry.reinvite(task)
+        task = retry.reinvite(task).replace(failure="", last_failure="")
     task = _continue_task(context, task, has_model=rnd.status.global_model is not None)
     if spec.suspend and task.is_live:
         task = task.with_state("Suspended", started_at=None)
@@ -64,10 +66,16 @@ def _continue_task(context: Context, task: TaskStatus, *, has_model: bool) -> Ta
         task = TaskStatus(attempt=task.attempt + 1)
     if _is_new(task):
         return task.replace(not_before=context.now + PATIENCE)
+    if task.state == "Retrying":
+        return _limit_retries(context, task)
+    if _has_found_problem(task):  # only another attempt can show that it is cured
+        return task
+    if task.state == "Running":
+        return _limit_run(context, task)
     # Until the initial model exists, waiting for a pod delays nothing.
     if task.state == "Invited" and has_model:
         return _limit_wait(context, task)
-    return _limit_retries(context, task) if task.state == "Retrying" else task
+    return task
 
 
 def _record_result(context: Context, task: TaskStatus) -> TaskStatus:
@@ -82,13 +90,26 @@ def _limit_wait(context: Context, task: TaskStatus) -> TaskStatus:
     if task.reason == "ClaimMissing":
         return _give_up(task, f"{task.message} before the last round ends")
     assert task.not_before is not None, "every attempt gets a time limit as it begins"
-    if task.reason == VOLUME_CONFLICT or context.now < task.not_before:
+    if task.reason == VOLUME_CONFLICT:
+        # This reason can be missing for a moment, which must not end the check.
+        is_near = task.not_before - context.now <= PATIENCE
+        return task.replace(not_before=context.now + 2 * PATIENCE) if is_near else task
+    if context.now < task.not_before:
         return task
     cause = f": {task.message}" if task.message else ""
     return _give_up(task, f"its pod did not start within five minutes{cause}")
 
 
+def _limit_run(context: Context, task: TaskStatus) -> TaskStatus:
+    ends_at = context.clamp(task.started_at) + RUNNING_TIME
+    if context.now < ends_at:
+        return task.replace(not_before=ends_at)
+    return _give_up(task, "its pod did not finish within 15 minutes; see whether the volume hangs")
+
+
 def _limit_retries(context: Context, task: TaskStatus) -> TaskStatus:
+    if _has_found_problem(task) and task.failures:  # only doubts use up spec.retries
+        return task.replace(failures=0, not_before=context.now + retry.backoff(task.attempt))
     if task.reason == "BadTask":
         return _give_up(task, "fedtrain in its image is older than 0.6.0")
     if _is_doubtful(task) and task.failures > context.spec.retries:
@@ -100,6 +121,12 @@ def _is_doubtful(task: TaskStatus) -> bool:
     """Whether the last attempt failed in a way that may say nothing about the output."""
     reason = last_failure.parse(task.last_failure).reason
     return task.failure == Failure.COUNTED and reason not in _OVER_LIMIT
+
+
+def _has_found_problem(task: TaskStatus) -> bool:
+    """Whether the last attempt that ended found a problem that is certain."""
+    reason = last_failure.parse(task.last_failure).reason
+    return reason in _OVER_LIMIT or (reason.startswith("Output") and not _is_doubtful(task))
 
 
 def _give_up(task: TaskStatus, cause: str) -> TaskStatus:
@@ -138,6 +165,10 @@ def _describe_wait(context: Context, status: TrainingStatus, rnd: FederatedRound
 
 
 def _find_obstacle(context: Context, task: TaskStatus) -> Problem | None:
+    if _has_found_problem(task) and task.is_live:
+        failure = last_failure.parse(task.last_failure)
+        wait = f": {task.message}" if task.message else ""
+        return Problem(reason=failure.reason, message=f"{failure.message} (trying again{wait})")
     if task.state == "Invited" and task.reason:
         is_certain = task.reason == VOLUME_CONFLICT
     else:

@@ -435,7 +435,7 @@ def _describe_way_out(training: Training, role: Role, task: TaskStatus) -> str:
         return gpu_failures.describe_way_out(training.spec, task)
     if role is Role.FETCH:
         return model_fetch.describe_way_out(training, task)
-    return lost_model.describe_way_out(task)
+    return lost_model.describe_way_out(training, task)
 
 
 def _find_stuck_preparation(training: Training, rounds: Rounds) -> TaskStatus | None:

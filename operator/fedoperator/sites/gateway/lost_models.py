@@ -1,9 +1,9 @@
 """Tells the operator about a global model that is gone. Sites cannot, because the gateway does not
 offer them a task without its model."""
 
-import os
+import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 
@@ -21,15 +21,27 @@ class LostModels:
         self._exchange = exchange
         self._patience = patience.total_seconds()
         self._missing_since: dict[Path, float] = {}
+        self._thread: threading.Thread | None = None
 
-    def check(self, tasks: Iterable[SiteTask]) -> None:
-        """Look for the models of the tasks that have not started. This waits for the volume."""
+    def start_check(self, tasks: Sequence[SiteTask]) -> None:
+        """Look for the models of the tasks that have not started. A volume can hang, so that takes
+        a thread, for which neither the gateway's work nor its exit waits."""
+        if tasks and (self._thread is None or not self._thread.is_alive()):
+            self._thread = threading.Thread(target=self._check, args=(tasks,), daemon=True)
+            self._thread.start()
+
+    def _is_missing(self, folder: Path, task: ParticipantTask) -> bool:
+        try:
+            return not (folder / MANIFEST_FILE).exists() and may_reappear(task, self._exchange)
+        except OSError:  # a stale mount loses the model as well, and the task's hold says so
+            return True
+
+    def _check(self, tasks: Sequence[SiteTask]) -> None:
         waiting = (task.offer.task for task in tasks if task.progress.state == "Pending")
         readers = {self._locate(task): task for task in waiting}
         now, missing = time.monotonic(), {}
         for folder, task in readers.items():
-            is_there = os.path.exists(folder / MANIFEST_FILE)
-            if not is_there and may_reappear(task, self._exchange):
+            if task.model is not None and self._is_missing(folder, task):
                 missing[folder] = self._missing_since.get(folder, now)
         self._missing_since = missing
 

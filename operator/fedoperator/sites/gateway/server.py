@@ -142,8 +142,7 @@ class Gateway:
         while True:
             await asyncio.sleep(self._liveness_timeout.total_seconds() / 20)
             by_site = self._store.tasks_by_site()
-            tasks = [task for own in by_site.values() for task in own.values()]
-            await asyncio.to_thread(self._lost_models.check, tasks)
+            self._lost_models.start_check([t for own in by_site.values() for t in own.values()])
             for site in list(self._store.tasks_by_site()):
                 await self._review_tasks(site)
 

@@ -10,7 +10,7 @@ import torch
 from torch.nn.parallel import DistributedDataParallel
 
 from fedtrain.contract import HEAD_START_SHARE
-from fedtrain.errors import DataError
+from fedtrain.errors import DataError, TryAgain
 from fedtrain.models.sharding import to_local
 from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.round import (
@@ -104,7 +104,7 @@ class OrdinaryLoop:
                 in_a_row += 1
                 runner.log(f"{part}, step {progress.steps}: skipped, as its gradient is not finite")
                 if in_a_row == MOST_SKIPPED:
-                    raise _not_finite_error(f"{MOST_SKIPPED} steps in a row")
+                    raise _not_finite_error()
                 # No checkpoint follows, so a retry can take this step again.
                 rnd.alive()
                 continue
@@ -122,7 +122,8 @@ class OrdinaryLoop:
                 recent.clear()
         taken = progress.steps - progress.skipped
         if not taken:
-            raise _not_finite_error(f"each step of {part}")
+            # Fewer than MOST_SKIPPED steps may be a glitch, which another attempt gets past.
+            raise TryAgain("NotFinite", f"the gradient was not finite in each step of {part}")
         if progress.skipped:
             share = f"{progress.skipped} of {progress.steps} steps"
             self._warn(f"{part} skipped {share}, because the gradient was not finite")
@@ -259,9 +260,10 @@ class OrdinaryLoop:
         return loss.detach()
 
 
-def _not_finite_error(steps: str) -> DataError:
+def _not_finite_error() -> DataError:
     remedy = "lower recipe.learningRate, or if other participants train well, check this one's GPUs"
-    return DataError("NotFinite", f"the gradient of {steps} was not finite; {remedy}")
+    cause = f"the gradient of {MOST_SKIPPED} steps in a row was not finite"
+    return DataError("NotFinite", f"{cause}; {remedy}")
 
 
 def _scale_rate(rnd: Round, tuning: Tuning, step: int, steps: int, seconds: float) -> float:
