@@ -117,8 +117,8 @@ replicas: 1
 workers: 16
 # Operator log level: DEBUG, INFO, WARNING or ERROR.
 logLevel: INFO
-# How long a finished training keeps its Jobs and their logs, such as 24h. Their pods keep the claims
-# that they mounted from being deleted. If empty, they stay until the training is deleted.
+# How long a finished training keeps its Jobs and their logs, in h, m or s, such as 24h. Their pods
+# keep the claims that they mounted from being deleted. If empty, they stay with the training.
 jobRetention: ""
 
 # Keeps operator pods running while nodes are drained.

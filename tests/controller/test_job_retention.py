@@ -35,9 +35,22 @@ async def test_a_training_finishes_under_a_quota_and_keeps_its_last_failure(harn
         harness.advance_time(minutes=1)
     assert (await harness.status())["phase"] == "Succeeded"
     assert failed in await harness.jobs()
-    assert "kubectl delete jobs" in dict(await harness.events())["Refused"]
+    assert "Refused" not in dict(await harness.events())
     attempts = [p["attempt"] for r in await harness.rounds() for p in r["status"]["participants"]]
     assert attempts == [2, 1, 1, 1]
+
+
+async def test_a_quota_that_others_fill_blocks_with_its_remedy(harness):
+    quota = {"metadata": {"name": "jobs"}, "spec": {"hard": {JOBS: "0"}}}
+    await harness.api.request("POST", harness.path("resourcequotas"), quota)
+    await count_for_quota(harness, 0)
+    await harness.apply(a_training())
+    for _ in range(6):
+        await harness.settle()
+        harness.advance_time(minutes=1)
+    status = await harness.status()
+    assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
+    assert "kubectl delete jobs" in status["message"]
 
 
 @pytest.mark.parametrize("retention", [None, timedelta(hours=2)])

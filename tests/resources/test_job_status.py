@@ -453,3 +453,11 @@ def test_only_a_quota_that_counts_finished_pods_asks_for_room(resource, counts):
     message = f"exceeded quota: team, requested: {resource}=1, used: {resource}=5, limited: 5"
     event = {"type": "Warning", "reason": "FailedCreate", "message": message}
     assert read_job(a_job(), [], [event]).problem.exceeds_count == counts
+
+
+@pytest.mark.parametrize("state", ["not found", "is being deleted. not found"])
+def test_a_claim_that_is_gone_or_going_is_passed_on_by_name(state):
+    message = f'0/1 nodes are available: persistentvolumeclaim "models" {state}'
+    pod = a_pod({"waiting": {}}, "Pending")
+    pod["status"]["conditions"] = [{"type": "PodScheduled", "status": "False", "message": message}]
+    assert read_job(a_job(), [pod]).problem.missing_claim == "models"

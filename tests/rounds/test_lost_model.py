@@ -129,3 +129,11 @@ def test_two_faulty_participants_block_nothing_if_the_others_are_a_quorum():
         cluster.fail(cluster.task(name), reason="BaseUnreadable")
     assert get_state(cluster.settle()) == ("Training", "")
     assert cluster.participant("north").state == "Failed"
+
+
+def test_the_evaluation_of_the_lost_model_waits_for_it_too():
+    cluster = a_cluster(retries=0, evaluation={"by": "north"}).in_round(2)
+    fail_all(cluster, role=Role.EVALUATE)
+    fail_all(cluster)
+    assert get_state(cluster) == ("Blocked", "GlobalModelLost")
+    assert cluster.run_to_end().round(1).status.metrics

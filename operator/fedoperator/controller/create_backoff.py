@@ -1,13 +1,17 @@
 """In-memory back-off for workloads whose creation was rejected."""
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from fedoperator.common import backoff
 from fedoperator.rounds.observed import Problem
 
 MAX_DELAY = timedelta(seconds=60)
+
+QUIET_TRIES = 4
+"""So many rejections by a quota on the number of Jobs, which take half a minute, do not block the
+training, because the operator usually makes room by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +28,11 @@ class CreateBackoff:
         self._entries: dict[str, _Entry] = {}
 
     def problems(self) -> Mapping[str, Problem]:
-        return {name: entry.problem for name, entry in self._entries.items()}
+        found = {}
+        for name, entry in self._entries.items():
+            is_quiet = entry.problem.exceeds_count and entry.tries <= QUIET_TRIES
+            found[name] = replace(entry.problem, reason="") if is_quiet else entry.problem
+        return found
 
     def is_due(self, name: str, now: datetime) -> bool:
         """Whether the workload may be created now: its back-off is over, or it has none."""
@@ -37,7 +45,8 @@ class CreateBackoff:
         tries = old.tries + 1 if old else 1
         wait = backoff.delay(tries, timedelta(seconds=2), MAX_DELAY)
         self._entries[name] = _Entry(problem, tries, now + wait)
-        return old is None or old.problem != problem
+        ends_quiet = problem.exceeds_count and tries == QUIET_TRIES + 1
+        return old is None or old.problem != problem or ends_quiet
 
     def record_success(self, name: str) -> None:
         self._entries.pop(name, None)

@@ -145,7 +145,14 @@ def _explain_unschedulable(pod: View) -> Problem | None:
             if claim := re.search(r'persistentvolumeclaim "([^"]+)" not found', text):
                 message = f"PersistentVolumeClaim {claim[1]!r} does not exist; create it"
                 return Problem(reason="ClaimMissing", message=message, missing_claim=claim[1])
-            return Problem(reason=condition.get("reason") or "Unschedulable", message=text)
+            reason = condition.get("reason") or "Unschedulable"
+            if claim := re.search(r'persistentvolumeclaim "([^"]+)" is being deleted', text):
+                message = (
+                    f"PersistentVolumeClaim {claim[1]!r} is being deleted; to keep its files, set "
+                    "its volume's reclaim policy to Retain before the last pod that mounted it goes"
+                )
+                return Problem(reason=reason, message=message, missing_claim=claim[1])
+            return Problem(reason=reason, message=text)
     return None
 
 

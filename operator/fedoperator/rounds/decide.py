@@ -101,7 +101,7 @@ def _plan_finished(context: Context, observed: Observed) -> Plan:
 
 
 def _continue_training(context: Context, stored: Rounds) -> tuple[TrainingStatus, Rounds]:
-    rounds = _sync_rounds(context, stored)
+    rounds = lost_model.excuse_failures(context, _sync_rounds(context, stored))
     context = replace(context, prepared=exchange_setup.is_done(context, rounds.values()))
     rounds = _advance_rounds(context, rounds)
     rounds = _request_preparation(context, rounds)
@@ -129,7 +129,6 @@ def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
 def _sync_round(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Apply the Jobs' results, expired back-offs and edits of the spec to a round's tasks."""
     rnd = job_results.collect(context, rnd)
-    rnd = lost_model.excuse_failures(context, rnd)
     rnd = secagg_quorum.pin_quorum(context.spec, rnd)
     rnd = model_fetch.record_commit(context, rnd)
     return rnd.replace(status=rnd.status.map_tasks(partial(task_transitions.advance_task, context)))

@@ -28,18 +28,23 @@ def explain_waiting(training: Training, problem: Problem) -> Problem:
     if problem.missing_claim != claim or training.status.global_model is None:
         return problem
     message = f"PersistentVolumeClaim {claim!r} does not exist, and an empty one will not help"
+    if problem.reason != "ClaimMissing":  # it is only being deleted
+        message = problem.message
     return Problem(reason=GLOBAL_MODEL_LOST, message=message)
 
 
-def excuse_failures(context: Context, rnd: FederatedRound) -> FederatedRound:
-    """Retry for free the tasks that failed because nobody can read the model."""
+def excuse_failures(context: Context, rounds: Rounds) -> Rounds:
+    """Retry for free the tasks that failed because the model is lost. That includes its evaluation,
+    even if only the next round has shown the loss."""
     training = context.training
-    groups = _group_readers(training, rnd)
-    roles = {role for role, tasks in groups if _list_witnesses(training, role, tasks)}
+    needing = [rnd for rnd in rounds.values() if _needs_newest_model(training, rnd)]
+    groups = (group for rnd in needing for group in _group_readers(training, rnd))
+    if not any(_list_witnesses(training, role, tasks) for role, tasks in groups):
+        return rounds
 
     def excuse(role: Role, task: TaskStatus) -> TaskStatus:
         is_blamed = task.state in ("Retrying", "Failed") and task.failure != Failure.FREE
-        if role not in roles or not is_blamed or _find_cause(training, task) is None:
+        if role not in _READERS or not is_blamed or _find_cause(training, task) is None:
             return task
         return task.with_state(
             "Retrying",
@@ -50,7 +55,8 @@ def excuse_failures(context: Context, rnd: FederatedRound) -> FederatedRound:
             not_before=truncate_time(context.now + retry.backoff(task.attempt)),
         )
 
-    return rnd.replace(status=rnd.status.map_tasks(excuse)) if roles else rnd
+    excused = (rnd.replace(status=rnd.status.map_tasks(excuse)) for rnd in needing)
+    return {**rounds, **{rnd.spec.round: rnd for rnd in excused}}
 
 
 def find_blocker(context: Context, rounds: Rounds) -> Problem | None:
@@ -99,12 +105,16 @@ def _describe_remedy(training: Training) -> str:
     )
 
 
+def _needs_newest_model(training: Training, rnd: FederatedRound) -> bool:
+    newest = training.status.global_model
+    return newest is not None and rnd.spec.round >= newest.round
+
+
 def _group_readers(
     training: Training, rnd: FederatedRound
 ) -> Iterator[tuple[Role, list[TaskStatus]]]:
     """A round's tasks by role, unless the training no longer needs the model that they read."""
-    newest = training.status.global_model
-    if newest is None or rnd.spec.round < newest.round:
+    if not _needs_newest_model(training, rnd):
         return
     groups: dict[Role, list[TaskStatus]] = {}
     for role, task in rnd.status.tasks():
