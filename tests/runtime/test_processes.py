@@ -4,8 +4,12 @@ environment variables and folders.
 
 import dataclasses
 import os
+import signal
+import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime import processes
@@ -99,3 +103,25 @@ def test_a_process_that_exits_during_the_search_is_passed_over(monkeypatch):
 
     monkeypatch.setattr(os, "stat", stat_after_exit)
     assert processes.find_marked("nobody") == []
+
+
+@pytest.mark.linux
+@pytest.mark.system
+@pytest.mark.parametrize("mounted", ["own", "other"])
+def test_a_process_in_a_container_is_killed_only_if_it_has_the_same_folder(tmp_path, mounted):
+    """Containers mount different folders at one path, so their marks can be equal."""
+    for name in ("own", "other"):
+        (tmp_path / name / "children").mkdir(parents=True)
+    marker = str(tmp_path / "own/children/task")
+    script = f"mount --bind {mounted} own && exec cat"
+    with subprocess.Popen(
+        ["unshare", "--map-root-user", "--mount", "sh", "-c", script],
+        cwd=tmp_path,
+        env=os.environ | {processes.MARKER_ENV: marker},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as process:
+        os.write(process.stdin.fileno(), b"ready\n")
+        assert process.stdout.readline() == b"ready\n"
+        processes.kill(marker)
+    assert process.returncode == (-signal.SIGKILL if mounted == "own" else 0)

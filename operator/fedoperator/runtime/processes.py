@@ -74,9 +74,19 @@ def find_marked(marker: str) -> list[int]:
     for path in (pid / "environ" for pid in Path("/proc").glob("[0-9]*")):
         with contextlib.suppress(OSError):
             for variable in path.read_bytes().split(b"\0"):
-                if variable == wanted or variable.startswith(wanted + b"/"):
+                is_marked = variable == wanted or variable.startswith(wanted + b"/")
+                if is_marked and not _sees_other_folder(path.parent, Path(marker).absolute()):
                     found.append(int(path.parent.name))
     return [pid for pid in found if pid != os.getpid()]
+
+
+def _sees_other_folder(process: Path, marker: Path) -> bool:
+    """Whether the process is in a container that has mounted another folder at the mark's path."""
+    folder = next(path for path in (marker, *marker.parents) if os.path.exists(path))
+    try:
+        return not folder.samefile(process / "root" / folder.relative_to("/"))
+    except OSError:
+        return False  # another site would have a folder there
 
 
 def kill(marker: str, wait: float = 5.0) -> int:
