@@ -3,7 +3,7 @@
 #   docker build --target controller -t fedtrain/controller:dev .   # operator and aggregator: no torch
 #   docker build --target tracker    -t fedtrain/tracker:dev .      # the chart's tracking.enabled
 #   docker build --target trainer    -t fedtrain/trainer:dev .      # what participants run, or build FROM
-#   docker build --target recipes    -t fedtrain/recipes:dev .      # the trainer.image of spec.recipe
+#   docker build --target recipes    -t fedtrain/recipes:dev .      # the trainer.image of spec.recipe, or a site
 #
 # The target recipes-cpu, near the end, is recipes without CUDA.
 #
@@ -111,15 +111,23 @@ ENV PATH=$PATH:/usr/local/nvidia/bin \
     NVIDIA_DRIVER_CAPABILITIES=compute,utility
 
 
-# The trainer with all that spec.recipe needs. It does not start FROM trainer, because every change
-# of our code would then install these packages again.
+# The trainer with all that spec.recipe and `fedtrain site run` need. It does not start FROM trainer,
+# because every change of our code would then install these packages again.
 FROM torch AS recipes
 COPY requirements/recipes.txt /opt/fedtrain/
 RUN pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/recipes.txt
 COPY constraints.txt /opt/fedtrain/
 RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
+RUN printf '#!/bin/sh\nexec /opt/fedtrain/bin/python -P -m fedoperator.cli "$@"\n' \
+    > /opt/fedtrain/bin/fedtrain \
+ && chmod 755 /opt/fedtrain/bin/fedtrain \
+ && mkdir /var/lib/fedtrain
+COPY operator/fedoperator /opt/fedtrain/code/fedoperator
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
 RUN python -m compileall -q /opt/fedtrain/code
+# A site refuses to keep its ledger where it would vanish with the container. There is no VOLUME,
+# because `--rm` deletes the anonymous volume that it would make.
+ENV FEDTRAIN_HOME=/var/lib/fedtrain FEDTRAIN_IN_CONTAINER=1
 # A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
 ENV HOME=/tmp LOGNAME=fedtrain
 USER 65532:65532
@@ -174,8 +182,16 @@ RUN : "${TORCH_WHEEL:?must be the link to a CPU wheel of torch, see docs/tutoria
     "torch @ $TORCH_WHEEL"
 COPY constraints.txt /opt/fedtrain/
 RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
+RUN printf '#!/bin/sh\nexec /opt/fedtrain/bin/python -P -m fedoperator.cli "$@"\n' \
+    > /opt/fedtrain/bin/fedtrain \
+ && chmod 755 /opt/fedtrain/bin/fedtrain \
+ && mkdir /var/lib/fedtrain
+COPY operator/fedoperator /opt/fedtrain/code/fedoperator
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
 RUN python -m compileall -q /opt/fedtrain/code
+# A site refuses to keep its ledger where it would vanish with the container. There is no VOLUME,
+# because `--rm` deletes the anonymous volume that it would make.
+ENV FEDTRAIN_HOME=/var/lib/fedtrain FEDTRAIN_IN_CONTAINER=1
 # A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
 ENV HOME=/tmp LOGNAME=fedtrain
 USER 65532:65532

@@ -20,7 +20,7 @@ EXTRAS = {
     "controller": ("operator", "hub"),
     "tracker": ("tracking",),
     "trainer": ("trainer", "signing"),
-    "recipes": ("trainer", "signing", "hf", "recipes"),
+    "recipes": ("trainer", "signing", "hf", "recipes", "operator", "local"),
 }
 """Image → its groups of optional dependencies in pyproject.toml."""
 

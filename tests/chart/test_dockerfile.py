@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from fedoperator.common import container_command
+from fedoperator.sites.records import account, container_storage
 from tests.support.chart.documents import ROOT
 from tests.support.pins import OTHER_SYSTEMS
 
@@ -68,7 +70,20 @@ def test_the_image_of_the_recipes_adds_their_dependencies_to_the_trainers():
     extras = PROJECT["optional-dependencies"]
     needed = named(extras["hf"] + extras["recipes"] + extras["private"] + extras["signing"])
     assert needed - {"fedtrain"} | installed("torch") <= installed("recipes")
-    assert installed("recipes").isdisjoint({"kopf", "kubernetes", "trl"})
+    assert "trl" not in installed("recipes")
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("target", ["recipes", "recipes-cpu"])
+def test_the_images_of_the_recipes_run_a_site_that_insists_on_a_volume(target):
+    extras = PROJECT["optional-dependencies"]
+    assert named(extras["operator"] + extras["local"]) - {"fedtrain"} <= installed("recipes")
+    assert "\nCOPY operator/fedoperator " in stage(target)
+    home, guard = f"{account.HOME_ENV}={container_command.HOME}", container_storage.CONTAINER_ENV
+    assert f"\nENV {home} {guard}=1\n" in stage(target)
+    assert DOCKERFILE.count(guard) == 2
+    # Pods that name no command rely on the lack of an entry point.
+    assert not re.search(r"^(VOLUME|ENTRYPOINT)", DOCKERFILE, re.M)
 
 
 def run_cpu_install(folder: Path, wheel: str, pip: str) -> subprocess.CompletedProcess[str]:

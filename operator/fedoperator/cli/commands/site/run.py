@@ -102,9 +102,11 @@ def add_parser(commands: parsing.Commands) -> None:
 
 def _run(options: argparse.Namespace) -> int:
     from fedoperator.sites.agent import joining, run_local
+    from fedoperator.sites.records import container_storage
 
     if options.join and (options.url or options.name or options.identity):
         raise UsageError("--join sets URL, --name and --identity, so leave them out")
+    container_storage.check_lasting(options.out or account.find_home())
     invitation = options.join and joining.read_invitation("".join(options.join))
     is_complete = options.url and options.name and options.scripts
     if options.out is None and invitation:
