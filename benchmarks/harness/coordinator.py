@@ -55,6 +55,7 @@ class Coordinator(GatewayProcess):
     uid: str = UID
     keys: dict[str, str] = field(default_factory=dict)
     tls: tuple[Path, Path] | None = None
+    tokens: Path | None = None
 
     process: subprocess.Popen[bytes] | None = None
 
@@ -192,6 +193,8 @@ class Coordinator(GatewayProcess):
         fd = self.listening.fileno()
         command = [sys.executable, "-P", "-m", "fedoperator.sites.gateway", str(self.out)]
         tls = ["--tls-cert", str(self.tls[0]), "--tls-key", str(self.tls[1])] if self.tls else []
+        if self.tokens is not None:
+            command.append(f"--tokens={self.tokens}")
         with (self.out / "gateway.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [*command, f"--fd={fd}", *tls],

@@ -125,7 +125,9 @@ def run(options: RunOptions) -> int:
         suspension = SuspensionWatcher(folder, options.file, in_file=spec.suspend)
         old = folder.read_training()
         training, local_spec = _prepare(options, machine, suspension, old)
-        gateway = GatewayProcess(folder, options.gateway, keys) if options.gateway else None
+        gateway = None
+        if options.gateway is not None:
+            gateway = GatewayProcess(folder, options.gateway, keys, options.file)
         given = Manifest(options.document, list(options.sites))
         awaits_sites = gateway is not None and old is None and invited_sites.is_incomplete(given)
         if gateway is not None:

@@ -22,9 +22,12 @@ from fedoperator.rounds.observed import Problem
 
 TOKENS_HEADER = "Fedtrain-Tokens"
 """Header with a site's latest tokens, oldest first, by which it notices that it was restored."""
+FOLDER_PREFIX, NEW_FOLDER = "folder=", "new"
+"""One more word in that header has the random id of the agent's folder, or says that it is new."""
 
 _HEX_128 = "[0-9a-f]{32}"
 _Sizes = Mapping[str, Annotated[StrictInt, Field(ge=0)]]
+_Token = Annotated[Annotated[str, Field(pattern=f"^{_HEX_128}$")] | None, LENIENT]
 _UNCHECKED = GetPydanticSchema(lambda _, build: build(Any))  # `_read_task` checks the offer
 
 
@@ -73,6 +76,8 @@ class Listing(Message):
         second_agent: When the gateway refused a second agent with this site's key, if it did.
         takes_progress: Whether the gateway takes records of progress, which older ones do not.
         token: The last one that the gateway has taken from `TOKENS_HEADER`.
+        folder_token: The last one that any `fedtrain run` of this coordinator has taken from the
+            agent's folder. A new folder gets that of another folder with the site's name.
         rejected: What is wrong with the notices that the agent has dropped.
     """
 
@@ -83,7 +88,8 @@ class Listing(Message):
     resident: Annotated[frozenset[str], PlainSerializer(sorted)] = frozenset()
     second_agent: Annotated[str, AfterValidator(lambda text: text[:40])] = ""
     takes_progress: Annotated[StrictBool, LENIENT] = False
-    token: Annotated[Annotated[str, Field(pattern=f"^{_HEX_128}$")] | None, LENIENT] = None
+    token: _Token = None
+    folder_token: _Token = None
     rejected: Annotated[tuple[str, ...], Field(exclude=True)] = ()
 
     def is_omitted(self, key: str, value: object) -> bool:

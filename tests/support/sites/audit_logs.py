@@ -8,6 +8,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.audit_recorder import AuditRecorder
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.restores import Tokens
 
 
 class Site:
@@ -20,7 +21,9 @@ class Site:
 
     def restart(self) -> None:
         self.consents = FileConsentStore(self.root / "consents")
-        self.recorder = AuditRecorder(RunDir(self.root), self.consents, self.said.append)
+        self.recorder = AuditRecorder(
+            RunDir(self.root), self.consents, self.said.append, Tokens(self.root).renew
+        )
 
     def poll(self) -> None:
         self.recorder.poll(())

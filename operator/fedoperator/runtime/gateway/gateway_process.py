@@ -28,6 +28,9 @@ from fedoperator.runtime.run_directory import RunDir
 KEYS_FILE = "sites.json"
 """File with the digests of the keys of all sites, which the gateway reads."""
 
+TOKENS_FOLDER = "gateway-tokens"
+"""Folder beside the training's file, in which the sites' tokens outlast a run."""
+
 SiteKeys = Mapping[str, Sequence[str]]
 """The digests of each site's keys."""
 
@@ -96,10 +99,13 @@ def load_certificate(certificate: Path, key: Path) -> ssl.SSLContext:
 
 class GatewayProcess:
     """Supervises the gateway, which `poll` starts. Raises UsageError if `address` cannot be
-    bound."""
+    bound. `file` is the training's file, if it has one."""
 
-    def __init__(self, run_dir: RunDir, address: GatewayAddress, keys: SiteKeys) -> None:
+    def __init__(
+        self, run_dir: RunDir, address: GatewayAddress, keys: SiteKeys, file: Path | None = None
+    ) -> None:
         self.run_dir = run_dir
+        self._tokens = None if file is None else file.absolute().parent / TOKENS_FOLDER
         self._tls = address.tls
         self._marker = str(run_dir.root / "gateway")
         processes.kill(self._marker)  # an earlier run's gateway may still use the address
@@ -165,6 +171,8 @@ class GatewayProcess:
         fd, tls = self._socket.fileno(), self._tls
         module = ["-P", "-m", "fedoperator.sites.gateway", str(self.run_dir.root), "--fd", str(fd)]
         files = ["--tls-cert", str(tls[0]), "--tls-key", str(tls[1])] if tls else []
+        if self._tokens is not None:
+            files += ["--tokens", str(self._tokens)]
         command = processes.Command(
             arguments=[sys.executable, *module, *files],
             environment=local_commands.inherited_env(),

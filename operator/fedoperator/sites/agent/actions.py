@@ -15,15 +15,7 @@ from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.request_errors import REPORTS, RETRY_DELAY, track_request
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
-from fedoperator.sites.agent.steps import (
-    CONSENT_MISSING,
-    CONSENT_REFUSED,
-    CONSENT_WITHDRAWN,
-    UPLOADED,
-    Action,
-    NextStep,
-    TaskState,
-)
+from fedoperator.sites.agent.steps import UPLOADED, Action, NextStep, TaskState
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.upload import upload_output
 from fedoperator.sites.records import nofollow, storage
@@ -71,26 +63,13 @@ def _report_progress(agent: Agent, offer_id: str, progress: Progress) -> None:
         record = agent.records[offer_id]
         if record.reported != UPLOADED:  # the upload may have overtaken this report
             record.reported, record.reported_at = progress, time.monotonic()
-            record.drawn_for = None
 
     if agent.requests.can_start(offer_id):
-        record = agent.records[offer_id]
-        if _ends_consent(record.reported, progress) and record.drawn_for != progress:
-            record.drawn_for = progress
-            if problem := agent.renew_token():  # the report must go out all the same
-                agent.log(problem.message)
+        # A refusal may end the training, so its token must not wait for a later request.
+        agent.recorder.record_decisions()
         body = json.dumps(progress.to_report()).encode()
         future = agent.client.start_write("offers", offer_id, body=body)
         track_request(agent, offer_id, future, on_stored)
-
-
-def _ends_consent(before: Progress | None, progress: Progress) -> bool:
-    """Whether a report tells of a refusal, a withdrawal or a deleted consent for the first time."""
-    answers = (CONSENT_REFUSED, CONSENT_WITHDRAWN)
-    if before is not None and before.reason == progress.reason:
-        return False
-    had_consent = before is not None and before.reason not in (*answers, CONSENT_MISSING)
-    return progress.reason in answers or (had_consent and progress.reason == CONSENT_MISSING)
 
 
 def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:

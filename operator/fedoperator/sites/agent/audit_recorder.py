@@ -39,12 +39,23 @@ class NotRecorded(OSError):
 
 
 class AuditRecorder:
-    """Appends to the audit log in `folder`, and keeps its last digest in a consent's status."""
+    """Appends to the audit log in `folder`, and keeps its last digest in a consent's status.
 
-    def __init__(self, folder: RunDir, consents: ConsentStore, show: Callable[[str], None]) -> None:
+    `renew_token` draws the token by which the gateway hears of a decision; see `restores`.
+    """
+
+    def __init__(
+        self,
+        folder: RunDir,
+        consents: ConsentStore,
+        show: Callable[[str], None],
+        renew_token: Callable[[], Problem | None],
+    ) -> None:
         self._root = folder.root
         self._consents = consents
         self._show = show
+        self._renew_token = renew_token
+        self._drawn_for: dict[str, Entry] = {}
         self._decisions: dict[str, Entry] | None = None
         self._compared: dict[str, ConsentSpec | None] = {}
         self._rosters: set[str] = set()
@@ -57,20 +68,21 @@ class AuditRecorder:
         """Record what the owner has changed, and update `status.log`. Raises ClusterError."""
         self._unused = {name: one for name, one in self._unused.items() if name in offered}
         try:
-            consents = self._consents.read_all()
-            for name in sorted(consents.keys() | self._load_decisions().keys()):
-                consent = consents.get(name, Consent(name=name))
-                self._record_decision(name, consent)
+            consents = self._record_changes()
             # If the owner is changing the consent just now, the next poll tries again.
             with contextlib.suppress(UsageError, errors.Conflict, errors.Gone):
-                self._save_mark([consent for consent in consents.values() if consent is not None])
+                self._save_mark(consents)
         except OSError as error:
-            if str(error) != self._error:
-                what = "" if isinstance(error, NotRecorded) else "status.log cannot be written: "
-                self._show(escape.line(f"{what}{error}; retrying"))
-            self._error = str(error)
+            self._show_error(error)
         else:
             self._error = ""
+
+    def record_decisions(self) -> None:
+        """Record what the owner has changed, without waiting for the next poll."""
+        try:
+            self._record_changes()
+        except OSError as error:
+            self._show_error(error)
 
     @contextlib.contextmanager
     def record_task(self, offer: Offer, consent: Consent) -> Iterator[None]:
@@ -104,6 +116,19 @@ class AuditRecorder:
             return error.problem
         return None
 
+    def _record_changes(self) -> list[Consent]:
+        """Returns the valid consents."""
+        consents = self._consents.read_all()
+        for name in sorted(consents.keys() | self._load_decisions().keys()):
+            self._record_decision(name, consents.get(name, Consent(name=name)))
+        return [consent for consent in consents.values() if consent is not None]
+
+    def _show_error(self, error: OSError) -> None:
+        if str(error) != self._error:
+            what = "" if isinstance(error, NotRecorded) else "status.log cannot be written: "
+            self._show(escape.line(f"{what}{error}; retrying"))
+        self._error = str(error)
+
     def _record_once(self, offer: Offer, consent: Consent, entry: Entry) -> None:
         """Append an entry, unless the last try already did so and then failed."""
         self._record_decision(consent.name, consent)
@@ -120,9 +145,19 @@ class AuditRecorder:
             self._rosters.add(roster["fingerprint"])
         if name not in self._compared or self._compared[name] != spec:
             for entry in decisions.list_changes(name, spec, latest.get(name)):
+                if decisions.may_restrict(entry):
+                    self._draw_token(name, entry)
                 self._append(decisions.add_request(entry, consent) if consent else entry)
+                self._drawn_for.pop(name, None)
                 latest[name] = entry
             self._compared[name] = spec
+
+    def _draw_token(self, name: str, entry: Entry) -> None:
+        """This comes before the entry, so that a crash cannot leave that without a token."""
+        if self._drawn_for.get(name) != entry:  # or else only the log has failed the last time
+            if (problem := self._renew_token()) is not None:
+                raise NotRecorded(problem.message)
+            self._drawn_for[name] = entry
 
     def _load_decisions(self) -> dict[str, Entry]:
         if self._decisions is None:

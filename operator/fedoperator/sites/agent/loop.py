@@ -30,6 +30,7 @@ from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.sites.records.consent.shown_request import RESTORE_WARNING
+from fedoperator.sites.records.restores import OTHER_FOLDER_WARNING, Loss
 
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
@@ -43,6 +44,7 @@ def run(agent: Agent, signals: Signals) -> None:
     """Poll until a signal arrives. Raises UsageError if the site has another agent."""
     while not signals.received:
         signals.wait(_BUSY_POLL_INTERVAL if poll(agent) else actions.POLL_INTERVAL)
+    agent.recorder.record_decisions()  # the goodbye carries the token of a last withdrawal
 
 
 def poll(agent: Agent) -> bool:
@@ -183,14 +185,17 @@ def _request_roster(agent: Agent) -> None:
         agent.requests.delay(_ROSTER, 1.0)  # the gateway may have dropped it since its notice
 
 
-def _compare_tokens(agent: Agent, token: str | None) -> bool:
+def _compare_tokens(agent: Agent, listing: Listing) -> bool:
     """Notice a restore, and return whether the agent may act on the gateway's list."""
     try:
-        if agent.tokens.compare(token):
+        loss = agent.tokens.compare(listing.token, listing.folder_token)
+        if loss is Loss.RESTORED:
             agent.log(f"warning: nothing runs until you answer again. {RESTORE_WARNING}")
-        agent.client.use_tokens(agent.tokens.list_latest())
+        elif loss is Loss.OTHER_FOLDER:
+            agent.log(f"warning: {OTHER_FOLDER_WARNING}")
+        agent.send_tokens()
     except OSError as error:
-        if token is None:
+        if listing.token is None and listing.folder_token is None:
             return True  # there is nothing to compare, and no result leaves without a new token
         agent.terminal.set_status(GATEWAY, f"cannot compare the gateway's token: {error}; retrying")
         agent.requests.delay(GATEWAY, actions.POLL_INTERVAL)
@@ -200,7 +205,7 @@ def _compare_tokens(agent: Agent, token: str | None) -> bool:
 
 def _handle_offers(agent: Agent, listing: Listing) -> None:
     """Store the new list of offers, and delete the files and records of all other tasks."""
-    if not _compare_tokens(agent, listing.token):
+    if not _compare_tokens(agent, listing):
         return
     finished = {name for name, task in (agent.tasks or {}).items() if task.is_finished}
     agent.cursor, agent.tasks, agent.resident = listing.cursor, listing.tasks, listing.resident

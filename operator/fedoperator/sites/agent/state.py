@@ -36,7 +36,6 @@ class TaskRecord:
     Args:
         reported, problem, setback: As in `TaskState`.
         reported_at: When the gateway last confirmed `reported`, in monotonic seconds.
-        drawn_for: The report for which a token was last drawn, so that its retries draw none.
         unrecorded: Why the audit log or the consent cannot be written, so that the output waits.
         finishing: The name of the earlier model that the task last began to finish.
         has_fetched: Whether this process has downloaded the task's model or update set.
@@ -49,7 +48,6 @@ class TaskRecord:
 
     reported: Progress | None = None
     reported_at: float = 0.0
-    drawn_for: Progress | None = None
     problem: Problem | None = None
     setback: str = ""
     unrecorded: Problem | None = None
@@ -124,21 +122,32 @@ class Agent:
             log=self.terminal.log,
             is_local=self.is_local,
         )
-        self.recorder = AuditRecorder(self.folder, self.consents, self.terminal.log)
+        self.recorder = AuditRecorder(
+            self.folder, self.consents, self.terminal.log, self.renew_token
+        )
         notes = TaskNotes(self.folder.root, self.results, self.log)
         self.copies = LedgerCopies(self.folder, notes.collect, self.log, self.runner.has_processes)
+        try:
+            self.client.use_tokens([self.tokens.identify()])
+        except OSError as error:  # the comparison with the gateway's tokens tries again
+            self.log(f"cannot read the id of this folder: {error}")
 
     def log(self, text: str) -> None:
         self.terminal.log(escape.line(text))
 
     def renew_token(self) -> Problem | None:
-        """Draw the token for a report that a restore must not undo, or return why that fails."""
+        """Draw the token for something that a restore must not undo, or return why that fails."""
         try:
             self.tokens.renew()
-            self.client.use_tokens(self.tokens.list_latest())
+            if self.tasks is not None:  # until then, it may be a second agent in a copied folder
+                self.send_tokens()
         except OSError as error:
             return Problem(reason=SITE_DISK_FAILED, message=f"cannot store a token: {error}")
         return None
+
+    def send_tokens(self) -> None:
+        """Have all later requests carry the latest tokens. Raises OSError."""
+        self.client.use_tokens([self.tokens.identify(), *self.tokens.list_latest()])
 
     def list_open_offers(self) -> list[Offer]:
         """The gateway also lists finished tasks, but their files are no longer needed."""

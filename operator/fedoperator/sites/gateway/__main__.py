@@ -23,13 +23,16 @@ from fedoperator.runtime.gateway.gateway_process import OFFERS_CHANGED
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.gateway import certificate, lifecycle, request_body, site_status
 from fedoperator.sites.gateway.file_store import FileTaskStore
+from fedoperator.sites.gateway.folder_tokens import FolderTokens
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT
 from fedoperator.sites.gateway.local_notices import LocalNotices
 from fedoperator.sites.gateway.server import Gateway
 from fedtrain.contract import MOUNT
 
 
-async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContext | None) -> None:
+async def serve_local_run(
+    out: Path, listener: socket.socket, tls: ssl.SSLContext | None, tokens: Path | None
+) -> None:
     """Answer the requests of sites for `fedtrain run --out OUT --listen` until SIGTERM."""
     parent = os.getppid()
 
@@ -48,6 +51,8 @@ async def serve_local_run(out: Path, listener: socket.socket, tls: ssl.SSLContex
     asyncio.get_running_loop().add_signal_handler(OFFERS_CHANGED, store.notify)
     await store.refresh()
     gateway = Gateway(store, out / "exchange", base=RunDir(out).base())
+    if tokens is not None:
+        gateway.folder_tokens = FolderTokens(tokens)
     notices = LocalNotices(RunDir(out), gateway)
     notices.refresh()
 
@@ -104,7 +109,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         except UsageError as error:  # `fedtrain run` restarts the gateway until the files are valid
             print(error, file=sys.stderr)
             return 1
-    asyncio.run(serve_local_run(options.out, socket.socket(fileno=options.fd), tls))
+    asyncio.run(serve_local_run(options.out, socket.socket(fileno=options.fd), tls, options.tokens))
     return os.EX_OK
 
 
@@ -117,6 +122,7 @@ def _parser() -> argparse.ArgumentParser:
     run.add_argument("--fd", type=int, help="descriptor of a listening socket")
     run.add_argument("--tls-cert", type=Path, help="certificate, followed by its issuers")
     run.add_argument("--tls-key", type=Path, help="key of the certificate")
+    run.add_argument("--tokens", type=Path, help="folder that keeps sites' tokens for later runs")
     cluster = parser.add_argument_group("for a cluster")
     add = cluster.add_argument
     add("--namespace", help="namespace of the trainings and of the FederatedSites")

@@ -39,6 +39,7 @@ from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.confirmations import ConfirmationTracker
 from fedoperator.sites.gateway.duplicate_agents import AgentSlot
 from fedoperator.sites.gateway.errors import RequestError, error_middleware
+from fedoperator.sites.gateway.folder_tokens import FolderTokens
 from fedoperator.sites.gateway.joining import JoinHandler
 from fedoperator.sites.gateway.liveness import DEFAULT_TIMEOUT, SiteLiveness
 from fedoperator.sites.gateway.lost_models import LostModels
@@ -89,6 +90,7 @@ class Gateway:
         self.liveness = SiteLiveness(liveness_timeout)
         self.slots: defaultdict[str, AgentSlot] = defaultdict(AgentSlot)
         self.records = SiteRecords()
+        self.folder_tokens: FolderTokens | None = None
         self._shutting_down = asyncio.Event()
 
     def build_app(self) -> web.Application:
@@ -186,9 +188,12 @@ class Gateway:
         if route is not Route.GOODBYE:  # an agent that leaves must not take the site's slot
             await self._admit_agent(request, site)
             await self._mark_connected(request, site)
-            self.records.tokens.setdefault(site, self._store.read_token(site))
-            self.records.record_tokens(site, request.headers.get(TOKENS_HEADER, ""))
             self.records.record_features(site, request.headers.get(FEATURES_HEADER, ""))
+        tokens = request.headers.get(TOKENS_HEADER, "")
+        self.records.tokens.setdefault(site, self._store.read_token(site))
+        self.records.record_tokens(site, tokens)
+        if self.folder_tokens is not None:
+            self.folder_tokens.record(site, tokens)
         return await handler(request, site)
 
     def _authenticate(self, request: web.Request) -> str:
@@ -255,6 +260,9 @@ class Gateway:
             listing["mark"] += f".{slot.nonce}"
         if token := self.records.tokens.get(site):  # not part of the mark, so it wakes no poll
             listing["token"] = token
+        tokens = request.headers.get(TOKENS_HEADER, "")
+        if self.folder_tokens is not None and (token := self.folder_tokens.find(site, tokens)):
+            listing["folderToken"] = token
         self.confirmations.record_answer(site, listing)
         return web.json_response(listing)
 

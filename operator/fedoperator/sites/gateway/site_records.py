@@ -32,10 +32,7 @@ class SiteRecords:
         self.reports_readiness: dict[str, bool] = {}
 
     def record_tokens(self, site: str, header: str) -> None:
-        """Take the last token in a request's header, if it follows the one that the gateway has."""
-        tokens = [word for word in header.split() if is_token(word)]
-        if tokens and self.tokens.get(site) in (None, *tokens):
-            self.tokens[site] = tokens[-1]
+        self.tokens[site] = advance_token(self.tokens.get(site), header)
 
     def record_features(self, site: str, header: str) -> None:
         reports = READINESS_FEATURE in header.replace(",", " ").split()
@@ -78,6 +75,12 @@ class SiteRecords:
         for name, facts in self._by_site.get(site, {}).items():
             merged[name] = _update(merged.pop(name, None), facts)
         return merged
+
+
+def advance_token(old: str | None, header: str) -> str | None:
+    """The last token in a request's header if it follows the `old` one, and else the old one."""
+    tokens = [word for word in header.split() if is_token(word)]
+    return tokens[-1] if tokens and old in (None, *tokens) else old
 
 
 def _update(old: SiteTraining | None, facts: SiteTraining) -> SiteTraining:

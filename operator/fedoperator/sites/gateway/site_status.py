@@ -147,6 +147,7 @@ class ClusterWriter:
 
     async def flush(self) -> None:
         """Store the last news before the gateway exits."""
+        self._written_at.clear()  # a token would otherwise wait for the next interval
         try:
             async with asyncio.timeout(_FLUSH_TIMEOUT):
                 await self.sync()

@@ -1,61 +1,105 @@
 """Notices that a site's folder was restored to before something that its gateway has heard.
 
-The site draws a random token before it reports a result, a refusal or a withdrawal, and the gateway
-returns the last one that it has got. A token that the folder lacks is from a future that was lost.
-Unlike the log's digest or length, it says nothing about what else has happened at the site.
+The site draws a random token for each result, refusal, withdrawal and change of a consent, and the
+gateway returns the last one that it has got. A token that the folder lacks is from a future that
+was lost. Unlike the log's digest or length, it says nothing about what has happened at the site.
 """
 
 import contextlib
+import enum
 import hashlib
 import secrets
 from pathlib import Path
 
 from fedoperator.common.files import write_atomic
-from fedoperator.protocol.listing import is_token
+from fedoperator.protocol.listing import FOLDER_PREFIX, NEW_FOLDER, is_token
 from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import decisions, log
 
-_TOKENS_FILE, _RESTORE_FILE = "tokens", "restored"
-_KEPT_TOKENS = 1000
-"""A gateway that is itself restored to before these looks like a restore of the site."""
+_TOKENS_FILE, _ID_FILE, _RESTORE_FILE = "tokens", "folder-id", "restored"
 _SENT_TOKENS = 16
+
+OTHER_FOLDER_WARNING = (
+    "a site of this name has taken part at this coordinator before, and this folder has no record "
+    "of that. If it was yours, restore its backup, or check your privacy limit and what was spent "
+    "before you consent"
+)
+
+
+class Loss(enum.Enum):
+    """What an unknown token shows."""
+
+    RESTORED = "this folder has lost a part of its records"
+    OTHER_FOLDER = "this folder is new, but the site has had another one"
 
 
 class Tokens:
     """The tokens of the agent in `root`. Methods raise OSError.
 
-    The file is read each time, because a backup may be restored under a running agent.
+    The file is read each time, because a backup may be restored under a running agent. It keeps
+    all tokens, because a coordinator may resume a training of any age.
     """
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._heard: str | None = None
+        self._id: str | None = None
+        self._heard: list[str] = []
 
-    def compare(self, heard: str | None) -> bool:
-        """Take the gateway's last token, and return whether it shows a restore."""
-        known = self._read()
-        is_unknown = heard is not None and heard not in (known or ())
-        # A new folder has lost nothing, although the site may have had another one before.
-        is_restored = is_unknown and (known is not None or self._has_answers())
-        if is_restored:
-            write_atomic(self._root / _RESTORE_FILE, str(heard), durable=True)
+    def identify(self) -> str:
+        """The word by which a coordinator finds this folder's token in its later trainings."""
+        self._id = self._id or self._read_id()
+        return f"{FOLDER_PREFIX}{self._id or NEW_FOLDER}"
+
+    def compare(self, token: str | None, folder_token: str | None = None) -> Loss | None:
+        """Take the two tokens of a `Listing`, and return what they show, if anything."""
+        stored = self._read()
+        known, loss = stored or [], None
+        if self._id is None and folder_token is not None:
+            # The gateway could go only by the site's name, which another site may have too.
+            if folder_token not in known:
+                loss = Loss.OTHER_FOLDER
+            folder_token = None
+        heard = [one for one in dict.fromkeys([token, folder_token]) if one is not None]
+        unknown = [one for one in heard if one not in known]
+        if unknown and stored is None and not self._has_answers():
+            loss = Loss.OTHER_FOLDER
+        elif unknown:
+            loss = Loss.RESTORED
+            write_atomic(self._root / _RESTORE_FILE, unknown[-1], durable=True)
             log.append(self._root, decisions.RESTORED, {})
-        if is_unknown or known is None:
-            self._write([*(known or ()), *filter(None, [heard])])
-        self._heard = heard
-        return is_restored
+        if unknown or stored is None:
+            self._write([*known, *unknown])
+        self._store_id()
+        # If the gateway has no token yet, it takes the newest with the next request.
+        self._heard = heard or known[-1:]
+        return loss
 
     def renew(self) -> None:
         self._write([*(self._read() or ()), secrets.token_hex(16)])
 
     def list_latest(self) -> list[str]:
-        """The token that the gateway has, and the newer ones. It takes the last of them only if it
+        """The tokens that the gateway has, and the newer ones. It takes the last of them only if it
         finds its own among them, so a machine that resumes from a snapshot cannot set it back."""
         known = self._read() or []
-        if self._heard not in known:
-            return known[-1:]
-        first, *newer = known[known.index(self._heard) :]
-        return [first, *newer[-_SENT_TOKENS:]]
+        places = sorted(known.index(one) for one in self._heard if one in known)
+        if not places:
+            return known[-_SENT_TOKENS:]
+        latest = known[places[0] :][-_SENT_TOKENS:]
+        return [known[place] for place in places if known[place] not in latest] + latest
+
+    def _read_id(self) -> str | None:
+        try:
+            text = (self._root / _ID_FILE).read_text(errors="replace").strip()
+        except FileNotFoundError:
+            return None
+        return text if is_token(text) else None
+
+    def _store_id(self) -> None:
+        stored = self._read_id()
+        own = self._id or stored or secrets.token_hex(16)
+        if own != stored:
+            write_atomic(self._root / _ID_FILE, own, durable=True)
+        self._id = own
 
     def _has_answers(self) -> bool:
         has_log = log.read_head(self._root) != log.START
@@ -69,10 +113,7 @@ class Tokens:
         return [word for word in words if is_token(word)]
 
     def _write(self, tokens: list[str]) -> None:
-        kept = tokens[-_KEPT_TOKENS:]
-        if self._heard in tokens and self._heard not in kept:
-            kept.insert(0, str(self._heard))
-        write_atomic(self._root / _TOKENS_FILE, "\n".join(kept), durable=True)
+        write_atomic(self._root / _TOKENS_FILE, "\n".join(tokens), durable=True)
 
 
 def read_last(root: Path) -> str | None:

@@ -69,6 +69,11 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
     return [{"training": training, "participant": participant, **one} for one in changes]
 
 
+def may_restrict(entry: Entry) -> bool:
+    """Whether a decision may take something back, as all do but a consent that replaces none."""
+    return entry["event"] != GIVEN or "replaces" in entry
+
+
 def add_request(entry: Entry, consent: Consent) -> Entry:
     """An answer with the request as it was shown. An editor has shown the consent's status."""
     if entry["event"] not in (GIVEN, REFUSED):
