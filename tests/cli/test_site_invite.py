@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import shlex
 import shutil
 from pathlib import Path
 
@@ -18,7 +19,7 @@ from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
 from fedtrain.contract.splitting import SplitResult, SplitShare
 from fedtrain.identity.keys import SecretKey
-from tests.support.sites.invitations import a_manifest, invite, revoke
+from tests.support.sites.invitations import SEALABLE, a_manifest, invite, revoke
 
 URL = "--url=https://fed.example.org:8443"
 SITES = ("north", "south", "west")
@@ -96,6 +97,59 @@ def test_sites_replace_the_participants_and_keys_of_a_project(tmp_path, rehearse
     assert [one.token in stored for one in invitations.values()] == [False] * 3
 
 
+@pytest.mark.parametrize("recipe", ["TextClassification", "TokenClassification", "SFT"])
+@pytest.mark.parametrize("rehearsed", [None, 8.0])
+def test_two_sites_get_local_noise_and_are_told_so(tmp_path, capsys, rehearsed, recipe):
+    file = a_project(tmp_path, rehearsed, recipe)
+    words = ["site", "invite", "north", "south", URL, "--epsilon=3", "--person=mrn", f"--to={file}"]
+    assert main.main(words) == 0
+    assert "uses local noise" in capsys.readouterr().out
+    spec = manifest.load_valid(str(file)).training["spec"]
+    assert spec["privacy"] == {"budget": {"epsilon": 3, "delta": 1e-5}, "noise": "Local"}
+    assert spec["rounds"] == spec["evaluation"]["every"] < 60
+    assert not invite(file, "west")["west"].needs_roster
+    assert manifest.load_valid(str(file)).training["spec"]["privacy"] == spec["privacy"]
+
+
+def test_a_running_study_with_shared_noise_does_not_fall_back_to_local_noise(tmp_path, capsys):
+    invite(file := a_project(tmp_path, 3.0), *SITES, URL)
+    assert main.main(["site", "invite", "--remove=west", "--epsilon=3", f"--to={file}"]) == 1
+    assert "needs 3 sites" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("sites", [SITES[:2], SITES], ids=len)
+def test_a_manifest_with_a_budget_needs_no_scratch_volumes_for_its_sites(tmp_path, sites):
+    file, budget = a_project(tmp_path, None), {"budget": {"epsilon": 2, "delta": 1e-6}}
+    with manifest.edit(file) as found:
+        found.training["spec"]["privacy"] = budget
+    assert len(invite(file, *sites, URL, "--person=mrn")) == len(sites)
+    assert manifest.load_valid(str(file)).training["spec"]["privacy"] == budget
+
+
+@pytest.mark.parametrize(
+    ("budget", "cause"), [("{epsilon: 2, delta: 0.00001}", "scratch"), ("3", "privacy.budget")]
+)
+def test_a_budget_that_stays_invalid_changes_nothing(tmp_path, capsys, budget, cause):
+    file = a_manifest(tmp_path, text := f"{SEALABLE}  privacy: {{budget: {budget}}}\n")
+    assert main.main(["site", "invite", "south", URL, "--epsilon=3", f"--to={file}"]) == 1
+    assert cause in capsys.readouterr().err
+    assert file.read_text() == text
+
+
+def test_a_container_is_offered_only_with_an_image_which_is_remembered(tmp_path, capsys):
+    file, image = a_project(tmp_path, None), "images.example.org:5000/fedtrain-recipes:1"
+
+    def print_invitation(*words):
+        assert main.main(["site", "invite", *words, URL, f"--to={file}"]) == 0
+        return capsys.readouterr().out.replace("\\\n", "").splitlines()
+
+    assert "podman" not in str(print_invitation("north"))
+    for words in (("south", f"--site-image={image}"), ("west",)):
+        plain, contained = (shlex.split(one) for one in print_invitation(*words) if "--join" in one)
+        assert contained[-len(plain) - 1 :] == [image, *plain]
+    assert "podman" not in str(print_invitation("east", "--site-image="))
+
+
 def test_a_fourth_site_and_a_replaced_key_make_a_new_roster(tmp_path):
     file = a_project(tmp_path, 3.0)
     first = propose(invite(file, *SITES, URL))
@@ -160,6 +214,9 @@ def test_renewing_the_certificate_keeps_the_manifest_and_needs_the_same_ca(tmp_p
         ((*SEALED, "--minimum=4"), "quorum.minimum"),
         ((*SEALED, "--colluders=1"), "is for shared noise"),
         ((*SEALED, "--epsilon=3", "--colluders=3"), "use 1 to 2"),
+        (("north", "south", URL, "--epsilon=3", "--colluders=1"), "needs 3 sites"),
+        (("north", URL, "--site-image=--privileged"), "is not an image"),
+        (("north", URL, "--site-image=recipes; id"), "is not an image"),
         ((*SEALED, "--replace=east"), "has no site east"),
         ((*SEALED, "--ca=missing.pem"), "No such file"),
     ],

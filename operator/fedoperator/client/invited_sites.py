@@ -22,6 +22,7 @@ if TYPE_CHECKING:  # the extra [signing] may be missing
     from fedtrain.identity.roster import Roster
 
 URL, CA = "fedtrain.dev/gateway-url", "fedtrain.dev/gateway-ca"
+SITE_IMAGE = "fedtrain.dev/site-image"
 MINIMUM, COLLUDERS = "fedtrain.dev/roster-minimum", "fedtrain.dev/roster-colluders"
 """The annotations in which `fedtrain site invite` keeps its flags."""
 

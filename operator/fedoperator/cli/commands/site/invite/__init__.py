@@ -32,7 +32,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--epsilon",
         type=float,
         help="privacy budget for each person; a training without one gets shared noise and the "
-        "settings that suit it",
+        "settings that suit it, or local noise if it has fewer than three sites",
     )
     parsing.add_person_flags(
         parser, "column that identifies a person, which owners confirm", "nobody has two records"
@@ -70,6 +70,12 @@ def add_parser(commands: parsing.Commands) -> None:
         "(default: `own`, which makes a CA)",
     )
     add("--image", help="trainer image with a digest, which sites on a cluster need")
+    add(
+        "--site-image",
+        metavar="IMAGE",
+        help="full name under which owners pull the `recipes` image, to also print the command "
+        "for a container; '' forgets it",
+    )
     add(
         "--expires",
         metavar="TIME",

@@ -2,32 +2,49 @@
 
 import argparse
 import copy
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
+import pydantic
+
+from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.site import SiteInvitation, SiteSpec
+from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.site.invite import certificates, training_edits
-from fedoperator.client import changes, invited_sites, manifest, training_reader
+from fedoperator.client import changes, cluster_fields, invited_sites, manifest, training_reader
 from fedoperator.client.manifest import Manifest
-from fedoperator.common import escape
+from fedoperator.common import container_command, escape
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
 from fedoperator.sites.gateway_url import parse_address
+
+_CURED_FIELDS = (
+    "spec.privacy.budget",
+    "spec.recipe.data",
+    "spec.strategy.name",
+    "spec.compression.codec",
+)
+"""The fields whose rules ask for scratch volumes, which sites don't need, or for --person."""
+_IMAGE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/@-]{0,399}")
 
 
 def invite(options: argparse.Namespace) -> int:
     """Raises UsageError, and then leaves the manifest as it was."""
     invited_sites.require_cryptography()
     file, now = options.to, datetime.now(UTC)
-    manifest.load_valid(str(file), for_cluster=False)
+    if not _may_become_valid(file):
+        manifest.load_valid(str(file), for_cluster=False)
     with manifest.edit(file) as found:
         before = copy.deepcopy(found.training)
         _check_names(found, options)
         old_ca = invited_sites.get_setting(found, invited_sites.CA)
         url, ca = _choose_gateway(found, options)
+        _set_site_image(found, options.site_image)
         tokens = {name: keys.generate_key() for name in (*options.names, *options.replace)}
         for name, token in tokens.items():
             end = (now + options.expires).replace(microsecond=0)
@@ -61,6 +78,11 @@ def invite(options: argparse.Namespace) -> int:
             [f"updated {file}", *(one for one in shown if invited_sites.PENDING not in one)]
         )
     )
+    if _get_noise(found.training) == "Local" and _get_noise(before) != "Local":
+        lines.append(
+            f"the budget uses local noise, because shared noise needs {MIN_QUORUM} sites; each "
+            "site adds all the noise itself, so it needs more people for a good model"
+        )
     if ca == certificates.OWN_CA:
         lines.append(f"the gateway's certificate is in {file.parent / certificates.FOLDER}")
     if others and old_ca not in (None, ca):
@@ -77,6 +99,21 @@ def invite(options: argparse.Namespace) -> int:
     for line in (*lines, *_describe_next(found, options, invitations, now + options.expires)):
         print(escape.lines(line))
     return 0
+
+
+def _may_become_valid(file: Path) -> bool:
+    """Whether the manifest is well-formed, and breaks only rules that the edits may satisfy."""
+    try:
+        found = manifest.load(str(file))
+        TrainingSpec.model_validate(cluster_fields.fill_in(found.training).get("spec"))
+    except (manifest.UnreadableError, UsageError, pydantic.ValidationError):
+        return False
+    judged = manifest.validate_all([found.training, *found.sites], for_cluster=False)
+    return all(one.field in _CURED_FIELDS for _, problems in judged for one in problems)
+
+
+def _get_noise(training: dict[str, Any]) -> str | None:
+    return (training["spec"].get("privacy") or {}).get("noise")
 
 
 def _check_names(found: Manifest, options: argparse.Namespace) -> None:
@@ -114,6 +151,18 @@ def _choose_gateway(found: Manifest, options: argparse.Namespace) -> tuple[str, 
     return url, ca
 
 
+def _set_site_image(found: Manifest, given: str | None) -> None:
+    """Record the image's name. It goes into the owners' command, where it must not be an option."""
+    image = invited_sites.get_setting(found, invited_sites.SITE_IMAGE) if given is None else given
+    annotations = found.training["metadata"]["annotations"]
+    if not image:
+        annotations.pop(invited_sites.SITE_IMAGE, None)
+    elif _IMAGE_NAME.fullmatch(image):
+        annotations[invited_sites.SITE_IMAGE] = image
+    else:
+        raise UsageError(f"--site-image: {image[:80]!r} is not an image; use REGISTRY/NAME:TAG")
+
+
 def _describe_next(
     found: Manifest, options: argparse.Namespace, invitations: Sequence[Invitation], end: datetime
 ) -> Iterator[str]:
@@ -130,8 +179,13 @@ def _describe_next(
     yield f"\nSend each owner their line, privately. It works once, until {end:%Y-%m-%d %H:%M} UTC."
     # The line has no --out, which would let the coordinator choose where the owner's limit is.
     flags = "--resident 10m --ui" if spec.get("recipe") else "--scripts scripts --resident 10m --ui"
+    image = invited_sites.get_setting(found, invited_sites.SITE_IMAGE)
     for one in invitations:
         yield f"\n{one.name}:\n  fedtrain site run {flags} --join {one.to_text()}"
+        if image:
+            scripts = "" if spec.get("recipe") else ", and the scripts mounted and in --scripts"
+            yield f"or in a container, with the data folder in place of /srv/data{scripts}:"
+            yield f"  {container_command.format_site_command(image, one.to_text())}"
     yield "\nA site on Kubernetes passes the last word to `fedtrain site join -n NAMESPACE`."
     port = parse_address(invitations[0].url).port or 443
     out = shlex.quote(f"runs/{found.training['metadata'].get('name', 'first')}")

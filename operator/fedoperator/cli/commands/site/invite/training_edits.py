@@ -44,13 +44,16 @@ def edit(found: Manifest, options: argparse.Namespace) -> bool:
     minimum = minimum if options.minimum is None else options.minimum
     spec["quorum"] = {"deadline": "1h"} | quorum | {"minimum": minimum}
     _set_person(spec, options)
+    if count < MIN_QUORUM and (spec.get("privacy") or {}).get("rehearsal"):
+        _leave_shared_noise(spec)
     if options.epsilon is not None:
         _set_budget(spec, options.epsilon)
     if options.earlier:
         _continue_from(found.training, options.earlier)
     privacy = spec.get("privacy") or {}
     if options.colluders is not None and privacy.get("noise") != "Shared":
-        raise UsageError("--colluders is for shared noise; add --epsilon, or leave it out")
+        needs = f"{MIN_QUORUM} sites and --epsilon"
+        raise UsageError(f"--colluders is for shared noise, which needs {needs}; leave it out")
     if needs_roster := bool(options.holders or privacy.get("roster")):
         _check_members(found, options)
         _set_roster(found, options)
@@ -106,8 +109,11 @@ def _set_budget(spec: Spec, epsilon: float) -> None:
     if privacy.get("budget"):
         privacy["budget"]["epsilon"] = epsilon
         return
-    budget = {"epsilon": epsilon, "delta": 1e-5}
-    privacy |= {"budget": budget, "noise": "Shared", "roster": invited_sites.PENDING}
+    privacy["budget"] = {"epsilon": epsilon, "delta": 1e-5}
+    if len(spec["participants"]) < MIN_QUORUM:  # too few for the sealed sum of shared noise
+        privacy["noise"] = "Local"
+        return
+    privacy |= {"noise": "Shared", "roster": invited_sites.PENDING}
     if (spec.get("strategy") or {}).get("name") not in STRATEGIES:
         spec["strategy"] = {"name": STRATEGIES[0]}
     if recipe := spec.get("recipe"):  # a round is now one step, so the old settings do not suit
@@ -116,6 +122,17 @@ def _set_budget(spec: Spec, epsilon: float) -> None:
         spec.pop("adapters", None)
         spec |= {key: tuned[key] for key in ("rounds", "adapters") if key in tuned}
         spec["recipe"] = own | tuned.get("recipe", {})
+        if spec.get("evaluation"):
+            spec["evaluation"] |= tuned["evaluation"]
+
+
+def _leave_shared_noise(spec: Spec) -> None:
+    """Keep a rehearsal's budget with local noise, where a round has many steps instead of one."""
+    spec["privacy"] = {"budget": spec["privacy"]["budget"], "noise": "Local"}
+    spec.pop("strategy", None)
+    if recipe := spec.get("recipe"):
+        tuned = choose_tuning(recipe["name"], [0], 0, None)
+        spec |= {key: tuned[key] for key in ("rounds", "strategy") if key in tuned}
         if spec.get("evaluation"):
             spec["evaluation"] |= tuned["evaluation"]
 
