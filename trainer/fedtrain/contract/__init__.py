@@ -11,6 +11,7 @@ Use every name as `contract.X`, whichever module defines it.
 
 from fedtrain.contract.codecs import *
 from fedtrain.contract.counts import *
+from fedtrain.contract.data_files import *
 from fedtrain.contract.digests import *
 from fedtrain.contract.env import *
 from fedtrain.contract.epsilon_format import *

@@ -10,7 +10,14 @@ from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.page.values import Log, LogLine, Sent
-from fedoperator.sites.records.audit import decisions, formats, inspection, sentences, uploads
+from fedoperator.sites.records.audit import (
+    decisions,
+    formats,
+    inspection,
+    sentences,
+    trained_files,
+    uploads,
+)
 from fedoperator.sites.records.audit.log import Entry
 from fedoperator.sites.records.audit.uploads import Kind, Uploads
 from fedoperator.sites.records.audit.verify import Verdict
@@ -23,6 +30,7 @@ Charges = Mapping[str, Counter[uploads.Attempt]]
 """For each training's uid, the rounds and attempts that the privacy ledgers have charged."""
 
 _NAME_LIMIT = 100
+_SHOWN_FILES = 20
 _STEPS = ("task", uploads.EVENT)
 
 
@@ -84,6 +92,7 @@ def describe_log(digest: Digest, charges: Charges | None, *, is_live: bool) -> L
 
 def describe_line(entry: Entry, *, is_live: bool = False) -> LogLine:
     quotes = [escape.lines(str(entry[name])) for name in ("error", "message") if name in entry]
+    quotes += _list_files(entry)
     return LogLine(
         number=entry["number"],
         time=escape.line(formats.format_time(entry)),
@@ -94,6 +103,15 @@ def describe_line(entry: Entry, *, is_live: bool = False) -> LogLine:
         is_warning=sentences.is_warning(entry),
         quotes=quotes if is_live else (),
     )
+
+
+def _list_files(entry: Entry) -> list[str]:
+    """Only a live page shows these lines, because a saved one may leave the site."""
+    shown = trained_files.list_files(entry)[:_SHOWN_FILES]
+    lines = [f"{one.get('name')}  {one.get('size')} bytes  {one.get('digest')}" for one in shown]
+    if shown and (more := uploads.read_count(entry, "fileCount") - len(shown)) > 0:
+        lines.append(f"and {more:,} more; see `fedtrain site log --csv`")
+    return list(map(escape.line, lines))
 
 
 def _describe_sent(uid: str, sent: Uploads, charges: Charges | None) -> Sent:

@@ -1,5 +1,5 @@
-"""Tells the data owner what a task with a privacy budget hides from the coordinator: how many
-records it skipped, what it measured, and why it failed."""
+"""Tells the data owner what a task hides from the coordinator: which files it trained on, and with
+a privacy budget how many records it skipped, what it measured, and why it failed."""
 
 import contextlib
 import json
@@ -13,12 +13,16 @@ from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.records import nofollow
 from fedoperator.sites.records.audit import log as audit_log
+from fedoperator.sites.records.audit import trained_files
 from fedtrain.contract import (
     EVALUATION_ERROR_FILE,
     LOCAL_RESULT_NOTE,
     RECORD_COUNTS_FILE,
+    TRAINED_FILES_LIMIT,
+    TRAINED_FILES_NOTE,
     RecordCounts,
     Role,
+    TrainedFiles,
 )
 
 EVALUATION_FAILED = "evaluation failed"
@@ -43,6 +47,7 @@ class TaskNotes:
 
     def collect(self, task: TaskRecord, workload: WorkloadStatus | None) -> None:
         """Show and keep the notes of a task that has ended. Raises OSError."""
+        self._collect_files(task)
         if not task.has_budget:
             return
         if task.role in _FAILURES:
@@ -59,6 +64,21 @@ class TaskNotes:
         if counts.skipped or counts.failed or self._shown.get(topic) != counts:
             self.log(f"{task.title} {figures.describe_counts(task.role, counts)}")
         self._shown[topic] = counts
+
+    def _collect_files(self, task: TaskRecord) -> None:
+        about = {"training": task.training, "uid": task.uid, "participant": task.participant}
+        attempt = {"role": task.role.capitalize(), "round": task.round, "attempt": task.attempt}
+        try:
+            files = TrainedFiles.from_json(
+                self._read(task, TRAINED_FILES_NOTE, TRAINED_FILES_LIMIT)
+            )
+        except FileNotFoundError:
+            return  # only recipes list their files, and only once they begin to train
+        except (OSError, ValueError) as error:
+            trained_files.record_unknown(self.root, about | attempt, str(error)[:_ERROR_LIMIT])
+            self.log(f"{task.title} left an unreadable list of its data files: {error}")
+        else:
+            trained_files.record(self.root, about | attempt, files)
 
     def _collect_outcome(self, task: TaskRecord, workload: WorkloadStatus | None) -> None:
         attempt = {"round": task.round, "attempt": task.attempt}
@@ -86,7 +106,5 @@ class TaskNotes:
         except (OSError, ValueError) as error:
             return f"its error cannot be read: {error}"
 
-    def _read(self, task: TaskRecord, name: str) -> str:
-        return nofollow.read_text(
-            self.root, task.locate_copy(self.root) / task.part / name, _FILE_LIMIT
-        )
+    def _read(self, task: TaskRecord, name: str, limit: int = _FILE_LIMIT) -> str:
+        return nofollow.read_text(self.root, task.locate_copy(self.root) / task.part / name, limit)

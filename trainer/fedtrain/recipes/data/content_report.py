@@ -8,8 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from blake3 import blake3
-
+from fedtrain.recipes.data.copies import hash_text
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.record_types import Location
 from fedtrain.recipes.data.remedies import warn
@@ -95,8 +94,8 @@ class ContentReport:
         A slot keeps the hashes of the first text that falls into it and of its labels. Memory is
         therefore fixed, and a very large file is checked only in part.
         """
-        fingerprint, slot = divmod(_hash(record.key), _TEXT_SLOTS)
-        text, labels = fingerprint % 2**40, _hash("\n".join(record.content)) % 2**24
+        fingerprint, slot = divmod(hash_text(record.key), _TEXT_SLOTS)
+        text, labels = fingerprint % 2**40, hash_text("\n".join(record.content)) % 2**24
         if not self._texts[slot]:
             self._texts[slot] = text << 24 | labels
         earlier_text, earlier_labels = divmod(self._texts[slot], 2**24)
@@ -130,7 +129,3 @@ def describe_unknown(source: str, unknown: int, tokens: int, encoder: Encoder) -
 def join_first(names: Sequence[str]) -> str:
     more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
     return ", ".join(names[:_MAX_NAMES]) + more
-
-
-def _hash(text: str) -> int:
-    return int.from_bytes(blake3(text.encode(errors="surrogatepass")).digest(8))

@@ -11,6 +11,9 @@ from blake3 import blake3
 
 from fedtrain.common import atomic
 
+ALGORITHM = "blake3"
+"""A digest is its first 16 bytes, as `b3sum --length 16` prints them."""
+
 _BLOCK = 1 << 20
 _SETTLING_NS = 2_000_000_000
 """A file may change again without a new timestamp, within the resolution of its file system."""

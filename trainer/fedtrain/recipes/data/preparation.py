@@ -4,34 +4,42 @@ import contextlib
 import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
 from blake3 import blake3
 
-from fedtrain.contract import DataFacts, Note
+from fedtrain.contract import DataFacts, DataFile, Note, TrainedFiles
 from fedtrain.errors import DataError, FedtrainError, from_exit_code
 from fedtrain.log import log
 from fedtrain.recipes.data.cache import PiecedDataset, TokenDataset, open_entries
+from fedtrain.recipes.data.copies import describe_copies
 from fedtrain.recipes.data.encoding import Encoder
-from fedtrain.recipes.data.file_digests import hash_files
+from fedtrain.recipes.data.file_digests import ALGORITHM, hash_files
 from fedtrain.recipes.data.files import find_files
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
-from fedtrain.recipes.data.pieces import PIECE_BYTES, Corpus, group_files
+from fedtrain.recipes.data.pieces import PIECE_BYTES, Corpus, Group, group_files
 from fedtrain.recipes.data.record_types import Location, unreadable_error
 from fedtrain.recipes.data.tally import Log, Report, Tally
-from fedtrain.recipes.data.tokenizing import FILES, TEST_FILES, TokenizePass
+from fedtrain.recipes.data.tokenizing import FILES, HOLD_OUT, TEST_FILES, TokenizePass
 from fedtrain.supervisor.progress import tracker
 
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """The records to train or to test on, and how many records of their files were skipped."""
+    """The records to train or to test on, and how many records of their files were skipped.
+
+    Attributes:
+        files: The data files from which the records were read.
+        stems: Where the pieces are in the cache.
+    """
 
     records: TokenDataset
     skipped: int
+    files: TrainedFiles = field(compare=False)
+    stems: Sequence[Path] = field(compare=False)
 
     def count_people(self) -> int | None:
         """The number of people with a record, or None if some record's person is not known."""
@@ -113,33 +121,43 @@ def _prepare(
     settings = blake3(tokenizing.describe().encode()).hexdigest()
     lines, quotes = list[str](), list[str]()
 
-    def load(source: str, names: Sequence[str]) -> tuple[Split, Split]:
+    def load(source: str, names: Sequence[str], stack: contextlib.ExitStack) -> tuple[Split, Split]:
         home = cache / source.rpartition(".")[2]
         with _reading(folder):
             groups = group_files(folder, names, is_single=tokenizing.needs_single_pass)
 
+        digests: dict[str, str] = {}
+
         def name_entries() -> list[str]:
             with _reading(folder):
-                digests = hash_files(folder, names, home / "digests.json")
+                digests.update(hash_files(folder, names, home / "digests.json"))
             return [_name_entry(settings, group.names, digests) for group in groups]
 
         report = Report(source, len(names), options, encoder, tokenizing.columns)
-        with open_entries(home, name_entries) as entries:
-            corpus = Corpus(tokenizing, source, groups, entries)
-            corpus.tokenize(tracker.report, workers)
-            pieces = {}
-            for piece, tally in corpus.list_pieces():
-                report.add(tally)
-                pieces[piece] = tally.stored
-            logged, quoted = report.conclude(corpus.list_notes(), tell_owner)
-            lines.extend(logged)
-            quotes.extend(quoted)
-            kept, held = (_open_split(pieces, name, report.total) for name in ("kept", "held"))
+        entries = stack.enter_context(open_entries(home, name_entries))
+        corpus = Corpus(tokenizing, source, groups, entries)
+        corpus.tokenize(tracker.report, workers)
+        pieces = {}
+        for piece, tally in corpus.list_pieces():
+            report.add(tally)
+            pieces[piece] = tally.stored
+        logged, quoted = report.conclude(corpus.list_notes(), tell_owner)
+        lines.extend(logged)
+        quotes.extend(quoted)
+        read = _list_files(folder, groups, digests)
+        kept, held = (_open_split(pieces, name, report.total, read) for name in ("kept", "held"))
         return kept, held
 
-    training, held = load(FILES, files) if files else (None, None)
-    tests = load(TEST_FILES, test_files)[0] if test_files else held if options.hold_out else None
-    if os.environ.get("RANK", "0") == "0":
+    is_first_rank = os.environ.get("RANK", "0") == "0"
+    with contextlib.ExitStack() as stack:  # nobody removes the entries before they are compared
+        training, held = load(FILES, files, stack) if files else (None, None)
+        tests = held if options.hold_out else None
+        if test_files:
+            tests = load(TEST_FILES, test_files, stack)[0]
+        if is_first_rank and training and tests:
+            source = TEST_FILES if test_files else HOLD_OUT
+            lines.extend(describe_copies(source, training.stems, tests.stems))
+    if is_first_rank:
         for line in [*lines, *_describe("training", training), *_describe("testing", tests)]:
             log(line)
         for line in quotes:
@@ -169,11 +187,22 @@ def _name_entry(settings: str, names: Sequence[str], digests: Mapping[str, str])
     return blake3(json.dumps([settings, PIECE_BYTES, files]).encode()).hexdigest(16)
 
 
-def _open_split(pieces: Mapping[Path, Mapping[str, int]], name: str, total: Tally) -> Split:
+def _list_files(folder: Path, groups: Sequence[Group], digests: Mapping[str, str]) -> TrainedFiles:
+    files = []
+    for group in groups:
+        for name in group.names:
+            size, _ = group.stamps[folder / name]
+            files.append(DataFile(name=name, size=size, digest=f"{ALGORITHM}:{digests[name]}"))
+    return TrainedFiles.from_files(files)
+
+
+def _open_split(
+    pieces: Mapping[Path, Mapping[str, int]], name: str, total: Tally, files: TrainedFiles
+) -> Split:
     stems = [piece / name for piece in pieces]
     if len(stems) == 1:
         records = TokenDataset(stems[0])
     else:
         records = PiecedDataset(stems, [stored[name] for stored in pieces.values()])
     records.longest = total.longest if name == "kept" else None
-    return Split(records, total.counts.skipped.total())
+    return Split(records, total.counts.skipped.total(), files, stems)

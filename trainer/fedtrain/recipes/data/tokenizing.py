@@ -12,6 +12,7 @@ from fedtrain.recipes.data.cache import write_tokens
 from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import ContentReport, join_first
+from fedtrain.recipes.data.copies import write_hashes
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.files import read_file
@@ -32,6 +33,7 @@ from fedtrain.recipes.data.tally import Tally
 from fedtrain.recipes.data.values import join_context, read_text
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
+HOLD_OUT = "recipe.data.holdOut"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +84,12 @@ class TokenizePass:
         known, unknown = people.People(names), UnknownLabels()
         report = ColumnReport(self.columns, self._encoder.advise, for_owner=self._options.for_owner)
         contents = ContentReport(source, self._encoder)
-        with write_tokens(piece / "kept") as keep, write_tokens(piece / "held") as hold_out:
+        with (
+            write_tokens(piece / "kept") as keep,
+            write_tokens(piece / "held") as hold_out,
+            write_hashes(piece / "kept") as note_kept,
+            write_hashes(piece / "held") as note_held,
+        ):
             for name, record in records:
                 report.add(record)
                 found = self._try_to_encode(record)
@@ -99,6 +106,7 @@ class TokenizePass:
                 for window in found.record.list_windows():
                     (hold_out if found.is_held_out else keep)(window, person)
                     tally.stored["held" if found.is_held_out else "kept"] += 1
+                (note_held if found.is_held_out else note_kept)(found.record.key)
                 contents.add(found.record, record.location)
                 _count(tally, found, record.location, is_test=source == TEST_FILES)
         tally.shapes = report.shapes

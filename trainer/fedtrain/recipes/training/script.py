@@ -42,7 +42,12 @@ from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.preview import show_records
 from fedtrain.recipes.training.privacy_unit import check_unit
 from fedtrain.recipes.training.private import PrivateLoop, check_private_tuning
-from fedtrain.recipes.training.private_data import log_locally, prepare_openly, prepare_privately
+from fedtrain.recipes.training.private_data import (
+    log_locally,
+    prepare_openly,
+    prepare_privately,
+    publish_files,
+)
 from fedtrain.recipes.training.recipe import Recipe
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
@@ -164,6 +169,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             drawn = current.find_position(current.rounds, available)
             if shortfall := describe_shortfall(drawn, available):
                 warn(f"{shortfall}; to learn from all, raise spec.rounds, recipe.steps or epochs")
+        publish_files(split)
         loop.train_round(rnd, prepare_records(split), current)
 
     def evaluate(_: Any) -> dict[str, Any]:

@@ -13,8 +13,8 @@ from fedoperator.sites.records.audit.log import Mark
 
 DESCRIPTION = """\
 Show the site's audit log: each consent that was given, changed or withdrawn, each task that
-started, and each result that left. The command always checks the log's hash chain, and fails if
-a line was changed or removed.
+started, the data files that a recipe trained on, and each result that left. The command always
+checks the log's hash chain, and fails if a line was changed or removed.
 
 Without Kubernetes, it reads your account's site, or the directory --out. On a cluster, a temporary
 pod reads the agent's claim, which also works after `helm uninstall`."""

@@ -2,6 +2,6 @@
 
 `log` appends to the hash-chained file and reads it, `verify` checks the chain, `decisions` turns
 the state of the consents into entries, `ledger_changes` records limits and exemptions,
-`uploads` adds up what left, `sentences` puts an entry into words, and `formats` turns entries into
-a table or CSV.
+`trained_files` records what a task has trained on, `uploads` adds up what left, `sentences` puts an
+entry into words, and `formats` turns entries into a table or CSV.
 """

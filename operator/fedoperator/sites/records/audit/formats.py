@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TextIO
 
 from fedoperator.common import escape
-from fedoperator.common.formatting import truncate
-from fedoperator.sites.records.audit import sentences, uploads
+from fedoperator.common.formatting import pluralize, truncate
+from fedoperator.sites.records.audit import sentences, trained_files, uploads
 from fedoperator.sites.records.audit.log import Entry
 from fedtrain.contract import format_epsilon
 
@@ -28,6 +28,7 @@ SHEET_HEADS = (
 _LEFT_OUT_OF_TABLE = frozenset(
     {*CSV_HEADS, "allow", "give", "leaves", "scripts", "command", "model", "attempt", "receipt"}
     | {"files", "steps", "parameters", "budget", "protection", "holders", "shown", "asked"}
+    | {"dataFiles", "fileCount", "fileBytes", "listedIn"}
 )
 _DIGEST_DIGITS = 12
 _DETAILS_LIMIT = 200
@@ -46,7 +47,7 @@ def build_row(entry: Entry) -> list[str]:
         ".".join(str(name) for name in names if name),
         entry.get("round", ""),
         entry.get("bytes", ""),
-        str(entry.get("digest", "")).split(":", 1)[-1][:_DIGEST_DIGITS],
+        _shorten_digest(entry),
         ", ".join(_list_details(entry)),
     )
     return [truncate(escape.line(str(cell)), _DETAILS_LIMIT) for cell in cells]
@@ -87,6 +88,8 @@ def format_time(entry: Entry) -> str:
 def _list_details(entry: Entry) -> Iterator[str]:
     if "role" in entry:
         yield str(entry["role"])
+    if "fileCount" in entry:
+        yield from _list_files(entry)
     allow, give = entry.get("allow"), entry.get("give")
     data = _look_up(give, "env", "DATA") or _look_up(give, "data", "claimName")
     until = _look_up(allow, "until")
@@ -100,6 +103,18 @@ def _list_details(entry: Entry) -> Iterator[str]:
     for name, value in (*shown.items(), *(metrics.items() if isinstance(metrics, dict) else ())):
         if value is not None:
             yield f"{name} {_format_value(value)}"
+
+
+def _list_files(entry: Entry) -> Iterator[str]:
+    yield pluralize(uploads.read_count(entry, "fileCount"), "file")
+    if "listedIn" in entry:
+        yield f"as in entry {entry['listedIn']}"
+    for file in trained_files.list_files(entry):
+        yield f"{file.get('name')} ({file.get('size')} bytes, {_shorten_digest(file)})"
+
+
+def _shorten_digest(owner: Entry) -> str:
+    return str(owner.get("digest", "")).split(":", 1)[-1][:_DIGEST_DIGITS]
 
 
 def _look_up(value: object, *path: str) -> object:

@@ -1,7 +1,8 @@
 """Puts the entries of an audit log into words that need no glossary.
 
-A sentence never has an entry's `error` or `message`, because those may quote a record. Any value
-may come from the coordinator or a script, so none is trusted to have its usual type.
+A sentence never has an entry's `error` or `message`, because those may quote a record, nor a data
+file's name, which may be a person's. Any value may come from the coordinator or a script, so none
+is trusted to have its usual type.
 """
 
 import re
@@ -9,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 from fedoperator.common import escape
 from fedoperator.common.formatting import format_bytes, join_first, pluralize, truncate
-from fedoperator.sites.records.audit import decisions, ledger_changes, log, uploads
+from fedoperator.sites.records.audit import decisions, ledger_changes, log, trained_files, uploads
 from fedoperator.sites.records.audit.log import Entry
 from fedoperator.sites.records.audit.uploads import Kind, read_count
 from fedtrain.contract import format_epsilon
@@ -94,6 +95,16 @@ def _describe_scores(entry: Entry) -> str:
             pairs = [f"{_quote(metric)} {_format_number(one)}" for metric, one in scores.items()]
             text += f" {label}: {join_first(pairs, _METRICS_LIMIT)}."
     return text + (" The counts behind the scores were also sent." if "counts" in entry else "")
+
+
+def _describe_files(entry: Entry) -> str:
+    if "error" in entry:
+        return "The task's list of the files that it trained on could not be read."
+    count, size = read_count(entry, "fileCount"), format_bytes(read_count(entry, "fileBytes"))
+    used = f"Trained on {pluralize(count, 'file')} ({size})"
+    if "listedIn" in entry:
+        return f"{used}, unchanged since entry {read_count(entry, 'listedIn')}."
+    return f"{used}."
 
 
 def _describe_consent(entry: Entry) -> str:
@@ -200,6 +211,7 @@ def _quote(value: object) -> str:
 _SENTENCES: Mapping[str, Callable[[Entry], str]] = {
     uploads.EVENT: _describe_result,
     "task": lambda entry: f"Began to {_name_work(entry)}.",
+    trained_files.EVENT: _describe_files,
     "withheld": _describe_withheld,
     "trial": _describe_trial,
     "evaluation failed": _describe_failure,
