@@ -1,20 +1,24 @@
 """The memberships of one account share a privacy limit, and nothing else."""
 
+import errno
 import io
 import json
 import os
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from fedoperator.cli.main import main
 from fedoperator.common.errors import FieldError, UsageError
 from fedoperator.runtime import processes
-from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent import joining, privacy_ledgers, run_local
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.records import account
+from fedoperator.sites.records.consent import yaml_file
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain.errors import DataError
@@ -197,3 +201,36 @@ def test_neither_yes_nor_a_plain_click_gives_that_answer(unprotected, tmp_path, 
         page.press("allow", data=tmp_path / "records")
     (box,) = (name for name in page.find_form("allow") if name.startswith("separate-"))
     assert "is allowed" in page.press("allow", **{box: "on"})
+
+
+def test_a_site_remembers_a_gateway_that_has_moved_and_lists_it_with_its_trainings(sites, capsys):
+    def start(root: Path, url: str | None = None) -> str | None:
+        options = run_local.SiteOptions(url=url, name=None, scripts=None, out=root)
+        return run_local._join(options, joining.KeyFolder(root), Terminal(root)).url
+
+    for site, url in zip(sites, ("https://spring.example", "https://autumn.example"), strict=True):
+        joined = joining.Membership(
+            url=url, name="lakeside", invitation="0", has_ca=False, needs_roster=False
+        )
+        (site.root / "joined.json").write_text(json.dumps(joined.to_document()))
+        site.allow(offer(training=url[8:14]))
+    moved = sites[0].root
+    assert start(moved) == "https://spring.example"
+    assert start(moved, "https://moved.example") == start(moved) == "https://moved.example"
+    capsys.readouterr()
+    assert main(["site", "run"]) == 1
+    said = capsys.readouterr().err
+    assert f"{moved}  # https://moved.example: spring" in said
+    assert f"{sites[1].root}  # https://autumn.example: autumn" in said
+
+
+def test_a_withdrawal_that_cannot_be_saved_says_which_file_to_delete(sites, monkeypatch, capsys):
+    def fail(*_: object, **__: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    sites[0].allow(offer())
+    monkeypatch.setattr(yaml_file, "write_atomic", fail)
+    assert main(["consent", NAME, "--refuse"]) == 1
+    said = capsys.readouterr().err
+    assert "still stands" in said
+    assert f"delete {sites[0].root}/consents/{NAME}.yaml" in said

@@ -7,6 +7,7 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.folder_kinds import is_agent_folder, is_copy
 from fedoperator.sites.records import account
@@ -53,9 +54,28 @@ def default_to_account(
     if len(roots) > 1 and (consent or uid):
         roots = [root for root in roots if _has_request(root, consent, uid)] or roots
     if len(roots) > 1 and not takes_any:
-        choices = "".join(f"\n  --out {shlex.quote(str(root))}" for root in roots)
+        choices = "".join(
+            f"\n  --out {shlex.quote(str(root))}  # {_describe(root)}" for root in roots
+        )
         raise UsageError(f"this account has joined several coordinators; add one of:{choices}")
     options.out = roots[0] if roots else None
+
+
+def _describe(root: Path) -> str:
+    """A membership's gateway and trainings, since its name has only a hash of the former."""
+    from fedoperator.owner.folder_site import FolderSite
+    from fedoperator.sites.agent import run_local
+
+    consents = FolderSite(root).read_all()
+    try:
+        url = run_local.find_url(root)
+    except (UsageError, OSError) as error:
+        return escape.line(str(error))
+    for consent in consents:  # a site that was added by hand has the address only there
+        if url is None and consent.status.context is not None:
+            url = consent.status.context.coordinator
+    trainings = sorted({consent.name.partition(".")[0] for consent in consents})
+    return escape.line(f"{url or 'unknown gateway'}: {', '.join(trainings) or 'no requests yet'}")
 
 
 def _has_request(root: Path, name: str | None, uid: str | None) -> bool:

@@ -26,8 +26,21 @@ def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> 
         merged = spec.replace(accepted_roster=spec.accepted_roster or latest.spec.accepted_roster)
         return merged if spec.allow is None else merged.replace(check=latest.spec.check)
 
-    site.update(asked.name, answer)
+    try:
+        site.update(asked.name, answer)
+    except OSError as error:
+        raise UsageError(_explain_failure(site, asked, error)) from error
     return f"{asked.name} {outcome}"
+
+
+def _explain_failure(site: Site, asked: Consent, error: OSError) -> str:
+    failure = f"your answer to {asked.name} is not saved ({error.strerror or error})"
+    if asked.spec.allow is None or site.folder is None:
+        return f"{failure}; fix that, and answer again"
+    # Deleting a file needs no free space.
+    path = site.folder.root / "consents" / f"{asked.name}.yaml"
+    remedy = f"to withdraw it now, delete {path}, and stop the agent if it runs with --yes"
+    return f"{failure}, so your earlier consent still stands; {remedy}"
 
 
 def _describe(spec: ConsentSpec, *, changed: bool) -> str:

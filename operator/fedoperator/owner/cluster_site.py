@@ -22,7 +22,8 @@ from fedtrain.contract import ROSTER_FILE
 
 IDENTITY_SECRET = "fedtrain-identity"  # noqa: S105 (the name of a Secret)
 """Where `fedtrain site join` puts the signing key. While it exists, every consent should name it,
-even for a training without a roster, which the agent then refuses."""
+even for a training without a roster, which the agent then refuses, unless the site's latest
+invitation asked for none."""
 
 _TRIES = 10
 _ROOT_IN_POD = Path("/site")
@@ -122,9 +123,14 @@ class ClusterSite(Site):
 
     def add_identity(self, spec: ConsentSpec) -> ConsentSpec:
         """`spec` with the identity from `fedtrain site join`, unless it names another."""
-        if spec.give.identity is not None or not self._read_secret(IDENTITY_SECRET):
-            return spec
         identity = PartyIdentity(secret_name=IDENTITY_SECRET)
+        if spec.give.identity not in (None, identity):
+            return spec
+        if not (secret := self._read_secret(IDENTITY_SECRET)):
+            return spec
+        has_roster = spec.allow is not None and spec.allow.roster is not None
+        if not has_roster and _decode(secret, roster_check.UNSIGNED_FILE):
+            return spec.replace(give=spec.give.replace(identity=None))
         return spec.replace(give=spec.give.replace(identity=identity))
 
     def check_roster(self, spec: ConsentSpec) -> ConsentSpec:

@@ -1,5 +1,6 @@
 """An invited site runs nothing, even with --yes, until its owner has accepted a sound roster."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,13 +9,18 @@ import pytest
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import proposed_roster
 from fedoperator.owner.folder_site import FolderSite
+from fedoperator.protocol import keys
+from fedoperator.protocol.joining import Invitation
+from fedoperator.sites.agent import joining
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records.consent import roster_check
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from tests.support.sites.blocker_lines import why_not_ready
 from tests.support.sites.offers import NOW, an_offer
+from tests.support.sites.owner_forms import OwnerPage
 
 pytestmark = pytest.mark.promise
 
@@ -32,12 +38,13 @@ HONEST = a_roster(OWN, NORTH, SOUTH)
 @pytest.fixture
 def ask(tmp_path):
     """Sends the site a roster, and a request for the same or a `named` one."""
-    (tmp_path / "key").write_text(OWN.line)
-    identity = IdentityFolder(tmp_path, is_invited=True)
+    (tmp_path / "identity").mkdir()
+    (tmp_path / "identity/key").write_text(OWN.line)
+    identity = IdentityFolder(tmp_path / "identity", is_invited=True)
     store = FileConsentStore(tmp_path / "consents", allow_all=True, identity=identity)
 
-    def ask(roster, named=None):
-        offer = an_offer({"roster": roster and (named or roster).fingerprint})
+    def ask(roster, named=None, **task):
+        offer = an_offer({"roster": roster and (named or roster).fingerprint, **task})
         sent = {offer.task.uid: roster.to_json()} if roster else {}
         store.coordinator = Coordinator(list_rosters=lambda: sent)
         return store.check(offer, NOW)
@@ -60,8 +67,34 @@ def test_the_fingerprint_of_the_others_accepts_a_roster_and_a_change_is_shown(as
     assert ("east" in added, "south" in changed) == (True, True)
 
 
-def test_a_training_without_a_roster_cannot_run_in_the_meantime(ask):
+def join(root, *, needs_roster):
+    """Paste an invitation that the site has already used, so that no gateway is needed."""
+    invitation = Invitation(
+        url="https://a.example", name=OWN.name, token="1" * 64, needs_roster=needs_roster
+    )
+    digest = keys.hash_key(invitation.token)
+    joined = joining.Membership(
+        url=invitation.url, name=OWN.name, invitation=digest, has_ca=False, needs_roster=True
+    )
+    (root / "joined.json").write_text(json.dumps(joined.to_document()))
+    joining.join(invitation, joining.KeyFolder(root), None, print)
+
+
+@pytest.mark.parametrize("has_accepted", [False, True])
+def test_a_training_without_a_roster_needs_such_an_invitation_and_the_owner(
+    ask, tmp_path, has_accepted
+):
+    if has_accepted:
+        proposed_roster.accept(ask(HONEST).consent, SITE, HONEST.fingerprint)
+    join(tmp_path, needs_roster=True)
+    assert ask(None).lacks_consent, "--yes has answered"
+    OwnerPage(tmp_path).press("allow")
     assert "invited to sign" in why_not_ready(ask(None))[0]
+    join(tmp_path, needs_roster=False)
+    decision = ask(None)
+    assert not decision.blockers
+    assert roster_check.describe_mismatch(decision.consent) is None
+    assert ask(None, uid="5f0c1d2e-0000").lacks_consent, "--yes has answered"
 
 
 def test_different_rosters_for_different_sites_are_refused(ask):

@@ -1,13 +1,20 @@
 """Tests the status that the gateway keeps for each site."""
 
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
 from fedoperator.api.site import MAX_TRAININGS, SiteStatus, SiteTraining
 from fedoperator.sites.gateway.liveness import SiteLiveness
+from fedoperator.sites.gateway.server import Gateway
 from fedoperator.sites.gateway.site_records import SiteRecords
-from fedoperator.sites.gateway.site_status import add_activity, is_urgent, update_connection
+from fedoperator.sites.gateway.site_status import (
+    ClusterWriter,
+    add_activity,
+    is_urgent,
+    update_connection,
+)
 
 NOW = datetime.now(UTC)
 STARTING, SETTLED = timedelta(hours=1), timedelta(0)
@@ -69,3 +76,19 @@ def test_progress_and_contact_can_wait_but_a_consent_cannot():
     busy = old.replace(last_contact=NOW, work="x", trainings=[training.replace(activity="x")])
     assert not is_urgent(old, busy)
     assert is_urgent(old, old.replace(trainings=[training.replace(consents={"north": "Given"})]))
+
+
+async def test_a_gateway_stores_a_token_before_it_exits_however_recent_its_last_write(tmp_path):
+    async def write(site, status):
+        site["status"] = status
+
+    site = {}
+    store = Mock(sites={"north": site}, tasks_by_site=dict, write_site_status=write)
+    gateway = Gateway(store, tmp_path)
+    writer = ClusterWriter(gateway, store)
+    for token in ("a" * 32, "b" * 32):
+        gateway.records.tokens["north"] = token
+        await writer.sync()
+    assert site["status"]["token"] == "a" * 32
+    await writer.flush()
+    assert site["status"]["token"] == "b" * 32

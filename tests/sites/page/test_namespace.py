@@ -17,6 +17,7 @@ from fedoperator.client.volumes import download
 from fedoperator.owner import claim_reader
 from fedoperator.owner.cluster_site import IDENTITY_SECRET, ClusterSite
 from fedoperator.owner.state.reader import ClusterReader
+from fedoperator.sites.records.consent.roster_check import UNSIGNED_FILE
 from tests.support.sites.cluster_agent import IMAGE, agent, coordinator
 from tests.support.sites.cluster_gateway import until
 from tests.support.sites.offers import a_consent
@@ -83,3 +84,9 @@ async def test_a_site_that_has_joined_has_a_default_identity(agent) -> None:
     assert store.add_identity(spec) == spec
     server.post(server.core_path("secrets"), {"metadata": {"name": IDENTITY_SECRET}})
     assert store.add_identity(spec).give.identity.secret_name == IDENTITY_SECRET
+
+    named, path = store.add_identity(spec), server.core_path("secrets", IDENTITY_SECRET)
+    server.merge_patch(path, {"stringData": {UNSIGNED_FILE: "yes"}})
+    assert store.add_identity(named).give.identity is None
+    signed = spec.replace(allow=spec.allow.replace(roster="a" * 32))
+    assert store.add_identity(signed).give.identity == named.give.identity

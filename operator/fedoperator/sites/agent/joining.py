@@ -26,6 +26,7 @@ from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.agent.transport.trust import Trust
 from fedoperator.sites.records.audit import decisions
 from fedoperator.sites.records.audit import log as audit_log
+from fedoperator.sites.records.consent.roster_check import UNSIGNED_FILE
 from fedtrain.common import installation
 
 Part = Literal["agent", "identity", "joining"]
@@ -125,7 +126,7 @@ def join(
             print(trusted, file=file, flush=True)
             _propose(invitation, new, Path(file.name) if trusted else None, log)
         if new.secret_key is not None:
-            store.write("identity", {"key": f"{new.secret_key}\n"})
+            store.write("identity", {UNSIGNED_FILE: None, "key": f"{new.secret_key}\n"})
         joined = Membership(
             url=invitation.url,
             name=invitation.name,
@@ -139,6 +140,8 @@ def join(
     elif ca is not None:
         record = json.dumps(replace(known, has_ca=True).to_document())
         store.write("agent", {CA_FILE: trusted, _MEMBERSHIP_FILE: record})
+    if known is not None and known.needs_roster and not invitation.needs_roster:
+        store.write("identity", {UNSIGNED_FILE: "The latest invitation asked for no roster.\n"})
     store.write("joining", {draft: None})
 
 

@@ -64,8 +64,10 @@ class SiteOptions:
 
 
 class _JoinOptions(StatusModel):
-    """The options with which the site has joined. --yes is left out, so it is never implied."""
+    """The options with which the site has joined. --yes is left out, so it is never implied.
+    `url` is the gateway's address if that has changed since."""
 
+    url: str | None = None
     scripts: str | None = None
     jobs: int | None = None
     resident: str | None = None
@@ -178,6 +180,22 @@ def _enter_account(root: Path, terminal: Terminal) -> None:
             terminal.log(f"this site's directory is {root}")
 
 
+def find_url(root: Path) -> str | None:
+    """Where the agent in `root` connects to if it has joined. Raises UsageError and OSError."""
+    joined = joining.read_membership(joining.KeyFolder(root))
+    return None if joined is None else _read_options(root).url or joined.url
+
+
+def _read_options(root: Path) -> _JoinOptions:
+    path = root / _OPTIONS_FILE
+    try:
+        return _JoinOptions.model_validate_json(path.read_bytes())
+    except FileNotFoundError:
+        return _JoinOptions()
+    except ValueError as error:
+        raise UsageError(f"{path} is damaged; delete it, and pass the options again") from error
+
+
 def _recall_options(options: SiteOptions, root: Path) -> SiteOptions:
     """Store the options that come with an invitation, or else fill in those that did."""
     path = root / _OPTIONS_FILE
@@ -186,18 +204,18 @@ def _recall_options(options: SiteOptions, root: Path) -> SiteOptions:
         given = _JoinOptions(scripts=scripts, jobs=options.jobs, resident=options.resident)
         write_atomic(path, given.model_dump_json(), durable=True)
         return options
-    try:
-        known = _JoinOptions.model_validate_json(path.read_bytes())
-    except FileNotFoundError:
-        return options
-    except ValueError as error:
-        raise UsageError(f"{path} is damaged; delete it, and pass the options again") from error
+    known = _read_options(root)
+    if options.url not in (None, known.url):
+        write_atomic(path, known.replace(url=options.url).model_dump_json(), durable=True)
     if options.scripts is None and known.scripts is not None:
         if not Path(known.scripts).is_dir():
             raise UsageError(f"the site's scripts in {known.scripts} are gone; pass --scripts")
         options = replace(options, scripts=Path(known.scripts))
     return replace(
-        options, jobs=options.jobs or known.jobs, resident=options.resident or known.resident
+        options,
+        url=options.url or known.url,
+        jobs=options.jobs or known.jobs,
+        resident=options.resident or known.resident,
     )
 
 

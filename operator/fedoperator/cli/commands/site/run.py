@@ -17,6 +17,7 @@ on the page of --ui, at its prompt, or with `fedtrain consent`.
 
 With --join, it makes the site's keys and sends their public parts to the coordinator. OUT then
 remembers the gateway, --scripts, --jobs and --resident, and has the signing key in identity/.
+If the gateway moves, pass its new URL once.
 Without an invitation, pass URL, --name and --scripts, and send the coordinator the FederatedSite
 that the agent prints.
 

@@ -59,6 +59,14 @@ _NEEDS_KUBERNETES = (
     "podLabels, podAnnotations, serviceAccountName, resourceClaims and ipcLock need Kubernetes; "
     "remove them from spec.give.trainer"
 )
+_UNSIGNED_WARNING = (
+    "Your site was invited to sign its updates before, but this training has no roster, so the "
+    "coordinator would see each of them."
+)
+_ASK_FOR_INVITATION = (
+    "ask the coordinator for a roster, or for an invitation without one, and pass that to "
+    "`fedtrain site run --join`"
+)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -147,7 +155,8 @@ class FileConsentStore(ConsentFolder):
 
     def _describe_context(self, offer: Offer, old: Consent) -> RequestContext:
         context = self.coordinator.describe(offer, old)
-        context = context.replace(site_roster=self.roster or NO_ROSTER)
+        own = None if self._may_go_unsigned(offer) else self.roster
+        context = context.replace(site_roster=own or NO_ROSTER)
         if (terms := self._find_terms(offer)) is not None:
             context = terms.add_to(context)
         if self.identity is None or offer.task.roster in (None, self.roster):
@@ -203,18 +212,28 @@ class FileConsentStore(ConsentFolder):
     def _find_terms(self, offer: Offer) -> RosterTerms | None:
         return self.terms if offer.task.roster == self.roster else None
 
+    @property
+    def _is_invited_to_sign(self) -> bool:
+        return self.identity is not None and self.identity.is_invited
+
+    def _may_go_unsigned(self, offer: Offer) -> bool:
+        """Whether the owner's consent is enough, although the site has an identity."""
+        return offer.task.roster is None and self.identity is not None and self.identity.is_optional
+
     def _check_roster(self, offer: Offer) -> Iterator[Blocker]:
         """Explain why the training's roster is not the one that the site has accepted."""
         wanted = offer.task.roster
-        is_invited = self.identity is not None and self.roster is None
-        if is_invited and wanted is None:
+        if self._may_go_unsigned(offer):
+            return
+        if self._is_invited_to_sign and wanted is None:
             # Otherwise a coordinator could invite a site to seal its updates, and then not seal.
             message = "the training has no roster, but this site was invited to sign its updates"
-            yield blockers.build(Reason.ROSTER_MISMATCH, message)
+            yield blockers.build(Reason.ROSTER_MISMATCH, message, _ASK_FOR_INVITATION)
+            return
         if wanted == self.roster:
             return
         is_proposed = wanted is not None and offer.task.uid in self.coordinator.list_rosters()
-        if is_invited or (is_proposed and self.identity is not None):
+        if self.identity is not None and (self.roster is None or is_proposed):
             yield blockers.ROSTER_NOT_ACCEPTED
             return
         if self.roster is None:
@@ -239,7 +258,7 @@ class FileConsentStore(ConsentFolder):
         spec = specs.allow_spec(consent, until).replace(give=consent.spec.give)
         if spec.allow is not None and specs.has_stale_person(consent.spec, spec.allow):
             raise UsageError(f"{name} asks for another recipe; say again who counts as one person")
-        self._require_no_owner(consent, spec)
+        self._require_no_owner(offer, consent, spec)
         if self.scripts is not None and spec.allow is not None:
             # The status may be older than a change, and a running task would then be stopped.
             found = self.scripts.scan(spec.allow, spec.give)
@@ -254,11 +273,14 @@ class FileConsentStore(ConsentFolder):
             what = person.describe(guess, spec.allow)
             self.log(f"{name}: the coordinator guesses that {what}; {remedy}")
 
-    def _require_no_owner(self, consent: Consent, spec: ConsentSpec) -> None:
+    def _require_no_owner(self, offer: Offer, consent: Consent, spec: ConsentSpec) -> None:
         """Raise UsageError if --yes cannot answer, and tell the owner why, once."""
         reasons = other_limits.describe(self.folder.parent, consent, spec)
         if shown_request.follows_restore(consent) or _is_new_since_restore(consent, spec):
             reasons.append(shown_request.RESTORE_WARNING)
+        # Also before an invitation allows it, which would otherwise find the answer given.
+        if self._is_invited_to_sign and offer.task.roster is None:
+            reasons.append(_UNSIGNED_WARNING)
         if not reasons:
             return
         message = f"--yes does not answer {consent.name}. {' '.join(reasons)}"

@@ -17,6 +17,10 @@ from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.common import installation
 from fedtrain.contract import ROSTER_FILE
 
+UNSIGNED_FILE = "unsigned-invitation"
+"""This file beside a site's signing key says that its latest invitation asked for no signatures.
+The owner may then consent to a training without a roster."""
+
 
 @dataclass(frozen=True, slots=True)
 class AcceptedRoster:
@@ -30,8 +34,14 @@ class IdentityFolder:
 
     def __init__(self, folder: Path, *, is_invited: bool = False) -> None:
         self.folder = folder
+        self.is_invited = is_invited
         self._version = self._read_version()
         self._roster = None if is_invited and self._version is None else self._read()
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether the owner may consent to a training without a roster."""
+        return self.is_invited and os.path.exists(self.folder / UNSIGNED_FILE)
 
     def refresh(self, log: Callable[[str], None]) -> AcceptedRoster | None:
         """The roster in the folder, or the last valid one, if there has been any."""
