@@ -15,6 +15,7 @@ from fedoperator.cli.main import main
 from fedoperator.common.errors import FieldError, UsageError
 from fedoperator.runtime import processes
 from fedoperator.sites.agent import joining, privacy_ledgers, run_local
+from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.records import account
@@ -213,6 +214,7 @@ def test_a_site_remembers_a_gateway_that_has_moved_and_lists_it_with_its_trainin
             url=url, name="lakeside", invitation="0", has_ca=False, needs_roster=False
         )
         (site.root / "joined.json").write_text(json.dumps(joined.to_document()))
+        site.consents.coordinator = Coordinator(url)
         site.allow(offer(training=url[8:14]))
     moved = sites[0].root
     assert start(moved) == "https://spring.example"

@@ -64,14 +64,14 @@ def default_to_account(
 def _describe(root: Path) -> str:
     """A membership's gateway and trainings, since its name has only a hash of the former."""
     from fedoperator.owner.folder_site import FolderSite
-    from fedoperator.sites.agent import run_local
+    from fedoperator.sites.records import join_options
 
     consents = FolderSite(root).read_all()
     try:
-        url = run_local.find_url(root)
+        url = join_options.read(root).url
     except (UsageError, OSError) as error:
         return escape.line(str(error))
-    for consent in consents:  # a site that was added by hand has the address only there
+    for consent in consents:  # an older site, or one that was added by hand, has it only there
         if url is None and consent.status.context is not None:
             url = consent.status.context.coordinator
     trainings = sorted({consent.name.partition(".")[0] for consent in consents})

@@ -6,9 +6,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from fedoperator.api.base import StatusModel, parse_duration
+from fedoperator.api.base import parse_duration
 from fedoperator.common.errors import UsageError
-from fedoperator.common.files import write_atomic
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
 from fedoperator.runtime import gpu_discovery, page_server
@@ -28,12 +27,10 @@ from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.records import account, storage
+from fedoperator.sites.records import account, join_options, storage
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedoperator.sites.records.consent.script_digests import SiteScripts
 from fedtrain import contract
-
-_OPTIONS_FILE = "options.json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,16 +58,6 @@ class SiteOptions:
     resident: str | None = None
     invitation: Invitation | None = None
     ui: bool = False
-
-
-class _JoinOptions(StatusModel):
-    """The options with which the site has joined. --yes is left out, so it is never implied.
-    `url` is the gateway's address if that has changed since."""
-
-    url: str | None = None
-    scripts: str | None = None
-    jobs: int | None = None
-    resident: str | None = None
 
 
 def run(options: SiteOptions) -> int:
@@ -180,33 +167,20 @@ def _enter_account(root: Path, terminal: Terminal) -> None:
             terminal.log(f"this site's directory is {root}")
 
 
-def find_url(root: Path) -> str | None:
-    """Where the agent in `root` connects to if it has joined. Raises UsageError and OSError."""
-    joined = joining.read_membership(joining.KeyFolder(root))
-    return None if joined is None else _read_options(root).url or joined.url
-
-
-def _read_options(root: Path) -> _JoinOptions:
-    path = root / _OPTIONS_FILE
-    try:
-        return _JoinOptions.model_validate_json(path.read_bytes())
-    except FileNotFoundError:
-        return _JoinOptions()
-    except ValueError as error:
-        raise UsageError(f"{path} is damaged; delete it, and pass the options again") from error
-
-
 def _recall_options(options: SiteOptions, root: Path) -> SiteOptions:
     """Store the options that come with an invitation, or else fill in those that did."""
-    path = root / _OPTIONS_FILE
     if options.invitation is not None:
-        scripts = options.scripts and str(options.scripts.resolve())
-        given = _JoinOptions(scripts=scripts, jobs=options.jobs, resident=options.resident)
-        write_atomic(path, given.model_dump_json(), durable=True)
+        given = join_options.JoinOptions(
+            url=options.invitation.url,
+            scripts=options.scripts and str(options.scripts.resolve()),
+            jobs=options.jobs,
+            resident=options.resident,
+        )
+        join_options.write(root, given)
         return options
-    known = _read_options(root)
-    if options.url not in (None, known.url):
-        write_atomic(path, known.replace(url=options.url).model_dump_json(), durable=True)
+    known = join_options.read(root)
+    if options.url not in (None, known.url):  # the gateway has moved
+        join_options.write(root, known.replace(url=options.url))
     if options.scripts is None and known.scripts is not None:
         if not Path(known.scripts).is_dir():
             raise UsageError(f"the site's scripts in {known.scripts} are gone; pass --scripts")
