@@ -101,6 +101,7 @@ nav:
     - Train over slow networks: how-to/slow-networks.md
   - If you own data:
     - Set up your site: how-to/site-operations.md
+    - Run a site in a container: how-to/site-container.md
     - Approve a training: how-to/approve.md
 - Privacy:
   - Protect the data:

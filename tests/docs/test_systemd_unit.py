@@ -1,4 +1,4 @@
-"""systemd accepts the unit in the guide to operating a site, and fedtrain accepts its command."""
+"""systemd accepts the unit in the guide to containers, and fedtrain accepts its command."""
 
 import re
 import shlex
@@ -16,7 +16,7 @@ PROGRAM = "/opt/fedtrain/bin/fedtrain"
 
 
 def read_unit() -> str:
-    page = (DOCS / "how-to" / "site-operations.md").read_text()
+    page = (DOCS / "how-to" / "site-container.md").read_text()
     (unit,) = re.findall(r"```ini\n(.*?)```", page, re.DOTALL)
     return unit
 
@@ -31,7 +31,6 @@ def test_systemd_finds_nothing_wrong(tmp_path: Path) -> None:
     assert file.name.encode() not in done.stderr  # an unknown key is only a warning
 
 
-def test_the_command_is_valid(tmp_path: Path) -> None:
+def test_the_command_is_valid() -> None:
     (command,) = re.findall(f"ExecStart={PROGRAM} (.*)", read_unit())
-    arguments = shlex.split(command.replace("/srv/digits", str(tmp_path)))
-    assert main.build_parser().parse_args(arguments).name == "hospital-a"
+    assert main.build_parser().parse_args(shlex.split(command)).out == Path("/srv/fedtrain")
