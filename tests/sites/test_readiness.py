@@ -4,10 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from fedoperator.api.consent import SiteSettings
 from fedoperator.api.site import SiteStatus, SiteTraining
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Progress
-from fedoperator.sites.agent import early_requests
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import early_requests, privacy_ledgers
 from fedoperator.sites.gateway.site_records import SiteRecords
 from fedoperator.sites.records.consent import prompt, specs
 from fedoperator.sites.records.consent.blockers import Reason
@@ -23,7 +25,7 @@ pytestmark = pytest.mark.promise
 
 NAMES = ("north", "south", "east", "west", "coast")
 PRIVACY = {"budget": {"epsilon": 3, "delta": 1e-5}}
-REQUEST = offer(budget=BUDGET, model=None, attempt=0)
+REQUEST = offer(budget=BUDGET, model=None, round=1, attempt=0)
 
 
 class WithSites(SimulatedCluster):
@@ -113,6 +115,26 @@ def test_a_small_limit_warns_the_owner_and_shows_only_after_consent(site):
     assert [one.reason for one in site.consents.check(REQUEST, NOW).blockers] == [Reason.NO_ROOM]
     site.command("limit", 3)
     assert not site.consents.check(REQUEST, NOW).blockers
+
+
+@pytest.mark.parametrize(("limit", "lacks"), [(2.8, True), (3, False)])
+def test_shared_noise_needs_room_for_all_rounds(site, limit, lacks):
+    site.command("limit", limit)
+    shared = {"shared_noise": {"rate": 0.5}, "roster": "a" * 32}
+    request = replace(REQUEST, task=replace(REQUEST.task, **shared))
+    folder, given = RunDir(site.consents.folder.parent), SiteSettings()
+    reasons = [one.reason for one in privacy_ledgers.check_start(folder, request, given)]
+    assert reasons == ([Reason.NO_ROOM] if lacks else [])
+    assert privacy_ledgers.lacks_room(folder.root, request, given) == lacks
+
+
+def test_a_coordinator_cannot_offer_a_probe():
+    """Its cause of failure would be reported like a task's."""
+    probe = REQUEST.to_probe(offer().task.model)
+    for task in (probe.task, replace(probe.task, probe=None)):
+        entry = OfferedTask(offer=replace(probe, task=task)).to_document()
+        listing = Listing.from_document({"mark": "", "work": {probe.id: entry}})
+        assert listing.tasks[probe.id].invalid.message.startswith("probe:")
 
 
 @pytest.mark.parametrize("reason", ["", "SiteNotReady", "ConsentMissing"])

@@ -121,7 +121,8 @@ def test_five_sites_spend_nothing_until_the_last_one_is_ready(stack, tmp_path, m
         folder = RunDir(tmp_path / "coordinator" / "out")
         until(lambda: folder.read_training().status.message.endswith(words), 180)
         print(folder.read_training().status.message)
-        assert all(ledger.read(Location(tmp_path / name).folder).is_new for name in names)
+        ledgers = (ledger.read(Location(tmp_path / name).folder) for name in names)
+        assert not any(part.updates for known in ledgers for part in known.site)
 
     wait_for("(4 of 5 participants); waiting for consent: coast")
     allow(monkeypatch, agents["coast"], "coast", f"--out={tmp_path / 'coast'}")

@@ -53,7 +53,13 @@ from fedtrain.files import hub_download, publication
 from fedtrain.log import log
 from fedtrain.supervisor import local_only, roster_report, trial_notes
 from fedtrain.supervisor.hang_detection import HangWatchdog
-from fedtrain.supervisor.outcome import CommandResult, Verdict, decide_verdict, had_budget
+from fedtrain.supervisor.outcome import (
+    CommandResult,
+    Verdict,
+    decide_verdict,
+    had_budget,
+    was_ready,
+)
 from fedtrain.supervisor.process import ProcessGroup
 from fedtrain.supervisor.progress_outlet import publish_progress
 from fedtrain.supervisor.task_reader import read_task
@@ -153,6 +159,8 @@ def _run(
             raise ContractError("CommandNotFound", message) from error
         if node == 0 and trial_notes.is_trial():
             trial_notes.record_end(process.tail())
+        if task.probe and was_ready(process.prefix):
+            return Verdict(exit=Exit.OK, message=Message(message="ready for the first step"))
         result = read_result(task.role, folder)
         if is_resident(environment):
             # In a resident pod, the receipt of the first round may be deleted by now, and says

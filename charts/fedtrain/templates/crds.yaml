@@ -884,6 +884,11 @@ spec:
                     type: string
                     description: Confirms the consent after the restore that status.context.restore
                       names.
+                  probes:
+                    type: boolean
+                    description: Whether the request said that the site runs the first task up to
+                      its first step, to answer whether it is ready. Without this, it answers from
+                      the consent and the ledger alone.
                 required:
                 - training
                 type: object
@@ -2057,6 +2062,10 @@ spec:
                     type: string
                     description: Identifies the last restore from a backup that the agent has noticed.
                       A consent then covers nothing unless it has the same value in spec.shown.restore.
+                  probes:
+                    type: boolean
+                    description: Whether the agent would run the first task up to its first step;
+                      see spec.shown.probes.
                   exceedsLimit:
                     type: boolean
                     description: Whether the site's privacy limit leaves too little room for the training's

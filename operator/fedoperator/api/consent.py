@@ -387,6 +387,10 @@ class ShownRequest(Model):
     restore: ShortText | None = None
     """Confirms the consent after the restore that status.context.restore names."""
 
+    probes: bool | None = None
+    """Whether the request said that the site runs the first task up to its first step, to answer
+    whether it is ready. Without this, it answers from the consent and the ledger alone."""
+
 
 class ConsentSpec(Model):
     """An owner's decision about a training that asks to work with the owner's data."""
@@ -548,6 +552,9 @@ class RequestContext(StatusModel):
     restore: ShortText | None = None
     """Identifies the last restore from a backup that the agent has noticed. A consent then covers
     nothing unless it has the same value in spec.shown.restore."""
+
+    probes: bool | None = None
+    """Whether the agent would run the first task up to its first step; see spec.shown.probes."""
 
     exceeds_limit: bool | None = None
     """Whether the site's privacy limit leaves too little room for the training's budget."""

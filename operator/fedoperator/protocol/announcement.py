@@ -12,9 +12,10 @@ from fedoperator.api.training import Training
 from fedoperator.protocol.message import validate
 from fedoperator.protocol.notices import IDLE_PHASES, CardFacts, Introduction
 from fedoperator.protocol.offers import Offer
+from fedoperator.rounds import readiness
 from fedoperator.rounds.workloads import preview_workload
 from fedoperator.verdicts import guarantee, main_metric
-from fedtrain.contract import split_digest
+from fedtrain.contract import ModelRef, split_digest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +39,8 @@ class Announcement:
         model: None until the training has succeeded, and if spec.shareResult is false.
         requests: The `OfferDocument`s with which each site is asked before its first task.
         roster: The text of the roster, if the gateway is to carry it.
+        awaits_sites: Whether round 1 waits until the sites are ready.
+        initial_model: The model that they then need, once it exists.
     """
 
     uid: str
@@ -53,6 +56,8 @@ class Announcement:
     requests: Mapping[str, list[dict[str, Any]]] = field(default_factory=dict)
     introduction: Introduction | None = None
     roster: str | None = None
+    awaits_sites: bool = False
+    initial_model: ModelRef | None = None
 
     @classmethod
     def from_training(
@@ -71,6 +76,10 @@ class Announcement:
         # A suspension lets an aggregation finish, which is just when sites take a head start.
         has_head_start = spec.recipe is not None and spec.recipe.head_start
         stops_early = has_head_start and spec.suspend and status.phase not in IDLE_PHASES
+        awaits_sites = readiness.needs_sites(training)
+        initial = None
+        if awaits_sites and (model := status.global_model) is not None:
+            initial = ModelRef(path=model.folder, digest=model.digest)
         return cls(
             uid=training.uid,
             name=training.name,
@@ -86,6 +95,8 @@ class Announcement:
             requests=known or _build_requests(training, participants),
             introduction=None if status.terminal else _introduce(training, roster is not None),
             roster=roster,
+            awaits_sites=awaits_sites,
+            initial_model=initial,
         )
 
     @property
@@ -96,9 +107,11 @@ class Announcement:
     def to_document(self) -> dict[str, Any]:
         document = asdict(replace(self, requests={}))  # it would copy the requests slowly
         del document["requests"], document["exposure"]
-        for key in ("introduction", "roster"):
+        for key in ("introduction", "roster", "initial_model"):
             if document[key] is None:
                 del document[key]
+        if not self.awaits_sites:
+            del document["awaits_sites"]
         if self.exposure is not None:
             document["exposure"] = self.exposure.model_dump()
         if self.model is not None and self.model.card.metric is None:

@@ -17,8 +17,9 @@ from pydantic import (
 from fedoperator.protocol.chunks import is_base_file
 from fedoperator.protocol.message import LENIENT, Message, PatchSizes
 from fedoperator.protocol.notices import MAX_FILES, TrainingNotice, parse_notices
-from fedoperator.protocol.offers import InvalidOffer, Offer
+from fedoperator.protocol.offers import PROBE_ATTEMPT, InvalidOffer, Offer
 from fedoperator.rounds.observed import Problem
+from fedtrain.contract import ModelRef
 
 TOKENS_HEADER = "Fedtrain-Tokens"
 """Header with a site's latest tokens, oldest first, by which it notices that it was restored."""
@@ -43,6 +44,9 @@ class OfferedTask(Message):
         files, base_files: The size of each file of the global model, or of the base model.
         state: The state of the task's last `Progress`.
         patches: The bytes that it takes to rebuild the global model from each earlier one.
+        is_awaited: For a request, whether round 1 waits for the answer.
+        model: The initial model for such a request, once it exists. Its `files` are served under
+            the id of the site's own task with attempt 99999999.
         invalid: Why the agent cannot use the task, which then has no `offer`.
     """
 
@@ -51,6 +55,8 @@ class OfferedTask(Message):
     state: str = "Pending"
     patches: PatchSizes = field(default_factory=dict)
     base_files: Annotated[_Sizes, Field(max_length=MAX_FILES)] = field(default_factory=dict)
+    is_awaited: StrictBool = False
+    model: ModelRef | None = None
     invalid: Annotated[Problem | None, Field(exclude=True)] = None
 
     @property
@@ -60,7 +66,8 @@ class OfferedTask(Message):
 
     def is_omitted(self, key: str, value: object) -> bool:
         has_base = self.offer is not None and self.offer.base is not None
-        return (key == "patches" and not value) or (key == "baseFiles" and not has_base)
+        is_optional = key in ("patches", "isAwaited", "model")
+        return (is_optional and not value) or (key == "baseFiles" and not has_base)
 
 
 class Listing(Message):
@@ -115,8 +122,12 @@ def _read_task(name: str, entry: Mapping[str, Any], *, is_early: bool = False) -
         offer = Offer.from_document(entry["offer"], is_early=is_early)
         if offer.id != name:
             raise InvalidOffer(f"the offer of {name[:120]!r} is about {offer.id}")
+        if offer.task.probe is not None or offer.task.attempt == PROBE_ATTEMPT:
+            raise InvalidOffer("probe: only the site makes such a task")
         known = {"offer": offer, "files": entry["files"], "state": state, "invalid": None}
         task = OfferedTask.from_document(entry, **known)
+        if is_early and task.model is not None:
+            offer.to_probe(task.model)  # this checks the model
         if offer.base is not None:
             _check_base_files(task.base_files, offer.base.size)
     except ValueError as error:

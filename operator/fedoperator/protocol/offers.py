@@ -33,7 +33,7 @@ from fedoperator.protocol.message import (
 from fedoperator.rounds.observed import DOWNLOADING, UPLOADING, AttemptKey
 from fedoperator.rounds.workloads import Workload, workload_name
 from fedtrain import contract
-from fedtrain.contract import Exit, ParticipantTask, Role
+from fedtrain.contract import Exit, ModelRef, ParticipantTask, Role
 
 VERSION = 1
 """Format version of offers. An agent that does not know it waits with reason AgentTooOld."""
@@ -49,6 +49,9 @@ but this way they tell the coordinator that they are too old."""
 NEWEST_VERSION = max(option.offer_version for option in contract.RECIPE_OPTIONS.values())
 """Later versions are those of a recipe's options. An agent that does not know an option would take
 the recipe for a script, and could neither describe it nor pass on the owner's answers."""
+
+PROBE_ATTEMPT = 99_999_999
+"""The attempt of a probe, which no real task reaches."""
 
 # Settings such as `sealing` only have to be mappings here, and must reach the trainer unchanged: it
 # may be newer than this agent, and participants sign the task.
@@ -155,6 +158,18 @@ class Offer:
         """Whether this only asks for consent to later tasks. It has no model, and never runs."""
         return self.task.model is None and self.task.role is not Role.INIT
 
+    def to_probe(self, model: ModelRef) -> Self:
+        """The task with which a site finds out whether it is ready for this request, given the
+        initial model; see `agent.readiness`. Raises InvalidOffer."""
+        task = self.task
+        if task.role is not Role.TRAIN or task.budget is None or task.round != 1:
+            raise InvalidOffer("only the first round of a private training waits for its sites")
+        _check_model(model)
+        output = contract.output_folder(task.role, task.participant, task.round, PROBE_ATTEMPT)
+        changes: dict[str, Any] = {"attempt": PROBE_ATTEMPT, "output": output, "probe": True}
+        task = dataclasses.replace(task, model=model, **changes)
+        return dataclasses.replace(self, task=task, resident=False, idle_timeout=None)
+
     @property
     def input_path(self) -> str | None:
         """The folder that the task reads: a global model, a key holder's update set, or none."""
@@ -256,11 +271,15 @@ def _read_task(text: str, is_early: bool) -> ParticipantTask:
     if not is_early and (task.model is None) != (task.role is Role.INIT):
         raise InvalidOffer("model: only the task init has no global model")
     if task.model is not None:
-        if not _matches(task.model.path, _MODEL_PATH):
-            raise InvalidOffer(f"model: {str(task.model.path)[:120]!r} is not its folder")
-        if not _matches(task.model.digest, _DIGEST):
-            raise InvalidOffer(f"model: {str(task.model.digest)[:80]!r} is not a digest")
+        _check_model(task.model)
     return task
+
+
+def _check_model(model: ModelRef) -> None:
+    if not _matches(model.path, _MODEL_PATH):
+        raise InvalidOffer(f"model: {str(model.path)[:120]!r} is not its folder")
+    if not _matches(model.digest, _DIGEST):
+        raise InvalidOffer(f"model: {str(model.digest)[:80]!r} is not a digest")
 
 
 def _check_trainer(trainer: TrainerFields) -> None:

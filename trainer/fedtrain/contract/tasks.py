@@ -106,6 +106,8 @@ class ParticipantTask:
         pull: Ditto's weight λ, which pulls the personal model toward the global one, or None.
         shared_noise: not a part of `budget`, in which earlier versions would ignore it.
         roster: fingerprint of the list of all public keys, or None if updates are not signed.
+        probe: True if the task stops before its first private step, and publishes nothing. Only a
+            site sets this, to find out whether it is ready. Older versions refuse such a task.
     """
 
     role: Role
@@ -133,6 +135,10 @@ class ParticipantTask:
     shared_noise: SharedNoiseSettings | None = None
     roster: str | None = None
     sealing: SealingSettings | None = None
+    probe: bool | None = None
+
+
+PROBE_FIELD = "probe"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -355,7 +361,7 @@ def parse_task_id(text: str) -> tuple[Role, int, str, int]:
 
 _OMITTED_IF_NONE = frozenset(
     {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
-    | {"download", "shared_noise", "check"}
+    | {"download", "shared_noise", "check", PROBE_FIELD}
 )
 """Optional fields of tasks and receipts that version 0.1 does not know. It rejects unknown fields,
 so they are left out when None, and images with that SDK keep working with a newer operator."""

@@ -30,11 +30,14 @@ from fedtrain.contract.spending import read_spending
 from fedtrain.errors import ContractError, DataError, TryAgain, is_disk_full
 from fedtrain.files import publication
 from fedtrain.log import log
-from fedtrain.privacy import accounting, gaps, ledger, ledger_files, ledger_ids, ledger_shared
+from fedtrain.privacy import accounting, gaps, ledger, ledger_files, ledger_ids, ledger_shared, room
 from fedtrain.privacy.ledger import Ledger, LedgerLine, Limit, PatientCount
 from fedtrain.privacy.shares import Share
 from fedtrain.supervisor import trial_notes
 from fedtrain.supervisor.task_reader import runs_local_only
+
+_SURE = 7.0
+"""Gaussian noise exceeds so many standard deviations about once in 10^12 draws."""
 
 
 class AttemptBudget:
@@ -135,6 +138,10 @@ class AttemptBudget:
         if known.count_of(self._task.uid) is not None:
             return known
         noise = accounting.count_noise(self._budget.epsilon, self._budget.delta)
+        if self._task.probe and not patients and _SURE * noise < accounting.MIN_PATIENTS - 1:
+            # A wrong column leaves nobody, and that count would hold for the whole training. The
+            # answer reveals nothing, because it would be no for a single person as well.
+            raise DataError("NoSamples", "no record is usable, so nobody was counted yet")
         count = PatientCount(
             training=self._task.training,
             uid=self._task.uid,
@@ -150,31 +157,18 @@ class AttemptBudget:
 
     def _check_room(self, known: Ledger) -> None:
         """Raises DataError (BudgetSpent) if a limit leaves too little for this training."""
-        for limit in known.limits_for(self._task.uid):
-            spent = self._spent_by_others(known)
-            least = accounting.whole_budget_event(
-                accounting.MIN_SHARE * self._budget.epsilon, self._budget.delta
-            )
-            if accounting.epsilon([*spent, least], limit.delta) > limit.epsilon:
-                left = _epsilon_left(limit, spent, self._budget.delta)
-                lower = f"start a new training with epsilon {left:.2f} or less, or " if left else ""
-                raise DataError(
-                    BUDGET_SPENT,
-                    f"the limit of epsilon {limit.epsilon:g} for all trainings on the data of "
-                    f"{self._task.participant} leaves {left:.2f} for this training, which asks "
-                    f"for {self._budget.epsilon:g}; {lower}ask the owner to raise the limit",
-                )
-
-    def _spent_by_others(self, known: Ledger) -> list[accounting.Event]:
-        """What other trainings have spent, and what the site's other participants in this training
-        are going to spend."""
-        uid = self._task.uid
-        events = [event for one in known.site for event in one.events(lambda other: other != uid)]
-        for other in known.others:
-            entry = other.count_of(uid) or next(iter(other.lines_of(uid)), None)
-            if entry is not None:
-                events.append(accounting.whole_budget_event(entry.epsilon, entry.delta))
-        return events
+        limit = room.find_full_limit(known, self._task.uid, self._budget)
+        if limit is None:
+            return
+        spent = room.list_spent_by_others(known, self._task.uid)
+        left = _epsilon_left(limit, spent, self._budget.delta)
+        lower = f"start a new training with epsilon {left:.2f} or less, or " if left else ""
+        raise DataError(
+            BUDGET_SPENT,
+            f"the limit of epsilon {limit.epsilon:g} for all trainings on the data of "
+            f"{self._task.participant} leaves {left:.2f} for this training, which asks "
+            f"for {self._budget.epsilon:g}; {lower}ask the owner to raise the limit",
+        )
 
     def _plan_steps(
         self, known: Ledger, batch: int, epochs: float, steps: int | None
@@ -183,7 +177,7 @@ class AttemptBudget:
         count = known.count_of(self._task.uid)
         assert count is not None, "the patients are counted first"
         plan = accounting.plan(self._spec, count.patients, batch, epochs, count.noise, steps=steps)
-        spent = [*self._spent_by_others(known), count.event]
+        spent = [*room.list_spent_by_others(known, self._task.uid), count.event]
         needed = (
             accounting.calibrate_noise(
                 limit.epsilon, limit.delta, plan.rate, plan.total_steps, spent

@@ -4,10 +4,11 @@ With several ranks, each one adds the gradients of its part of the drawn people.
 sum depends on who adds the noise: see `fedtrain.privacy.local_noise` and `shared_noise`.
 """
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any
+from typing import Any, NoReturn
 
 import torch
 from torch import Tensor, nn
@@ -19,6 +20,8 @@ from fedtrain.privacy import mechanism, randomness
 from fedtrain.privacy.model_snapshot import ModelSnapshot
 from fedtrain.privacy.mutation_check import MutationCheck
 from fedtrain.privacy.patients import Patients
+from fedtrain.supervisor.outcome import mark_ready
+from fedtrain.supervisor.task_reader import read_task
 
 
 class PrivateSteps(ABC):
@@ -48,6 +51,8 @@ class PrivateSteps(ABC):
         self.not_finite: Tensor | int = 0
         self._rate, self._patients, self._mutations = rate, patients, mutations
         self._model = model
+        task = read_task()
+        self._is_probe = task is not None and bool(task.probe)
         self._snapshot: ModelSnapshot | None = None
         self._devices = {parameter.device for parameter in model.parameters()}
         self._norms = {
@@ -62,7 +67,7 @@ class PrivateSteps(ABC):
 
     def draw(self) -> list[int]:
         """The records of the next step for all ranks, one for each drawn person."""
-        self._charge()
+        self._pay()
         records: list[int] = self._patients.draw(self._rate).tolist()
         return records
 
@@ -74,7 +79,7 @@ class PrivateSteps(ABC):
         """Prepare for a pass over records. Raises ContractError if the model would mix them."""
         self._check_norms()
         self.restore_model()
-        self._charge()  # a DataLoader's workers draw several steps ahead
+        self._pay()  # a DataLoader's workers draw several steps ahead
         randomness.reseed_generators(self._devices)
 
     def restore_model(self) -> None:
@@ -97,7 +102,7 @@ class PrivateSteps(ABC):
     def finish(self) -> None:
         """End the step, after its last record; collective."""
         self._check_norms()  # also without a pass, or the refusal would show that someone was drawn
-        self._charge()
+        self._pay()
         self._mutations.compare(self.trained)
         for group in self.optimizer.param_groups:
             for parameter in group["params"]:
@@ -105,6 +110,11 @@ class PrivateSteps(ABC):
         sums, self._sums = self._sums or mechanism.create_sums(self.trained), []
         self._use_sums(sums)
         self.taken += 1
+
+    def _pay(self) -> None:
+        if self._is_probe:
+            _end_probe(self.ranks)
+        self._charge()
 
     @abstractmethod
     def _charge(self) -> None:
@@ -143,3 +153,11 @@ def list_trained(optimizer: torch.optim.Optimizer) -> list[Tensor]:
     """The optimizer's parameters that are not frozen, each of them once."""
     groups = optimizer.param_groups
     return list({id(p): p for group in groups for p in group["params"] if p.requires_grad}.values())
+
+
+def _end_probe(ranks: Ranks) -> NoReturn:
+    """End the process before the first step, in a way that a script cannot catch; collective."""
+    ranks.gather(None)
+    mark_ready()
+    ranks.gather(None)  # otherwise the first rank to leave could take another down before its mark
+    os._exit(0)

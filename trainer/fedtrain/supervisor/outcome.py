@@ -33,6 +33,7 @@ TERMINATED = "Terminated"
 
 _PUBLISHED = "-published"
 _BUDGET = "-budget"
+_READY = "-ready"
 
 _WATCHDOG = r"[Ww]atchdog caught collective operation timeout|Aborting process on rank \d+"
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
@@ -96,6 +97,11 @@ def mark_budget() -> None:
     _mark(_BUDGET)
 
 
+def mark_ready() -> None:
+    """Tell `fedtrain.launch` that all ranks of a probe have reached the first step."""
+    _mark(_READY)
+
+
 def _mark(suffix: str) -> None:
     prefix = os.environ.get(OUTCOME_ENV)
     if prefix is not None:
@@ -105,6 +111,10 @@ def _mark(suffix: str) -> None:
 
 def was_published(prefix: Path) -> bool:
     return Path(f"{prefix}{_PUBLISHED}").exists()
+
+
+def was_ready(prefix: Path | None) -> bool:
+    return prefix is not None and Path(f"{prefix}{_READY}").exists()
 
 
 def had_budget(prefix: Path | None) -> bool:

@@ -230,6 +230,7 @@ def describe_task(offer: Offer, consent: Consent) -> Entry:
         "command": recipe_command.list_words(trainer, consent.spec.give),
         "parameters": dict(task.parameters) or None,
         "model": None if task.model is None else task.model.digest,
+        **({"probe": True} if task.probe else {}),
     }
 
 

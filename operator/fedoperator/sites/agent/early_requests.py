@@ -1,7 +1,8 @@
 """Asks the owner about a training before its first task, so that all sites can review it at once.
 
 A request never becomes a task: its only steps are to ask and to report the answer, which says
-whether the first task could start. A private training waits for that; see `rounds.readiness`.
+whether the first task could start. A private training waits for that, so the site first tries the
+task; see `readiness` here and in `rounds`.
 """
 
 import time
@@ -10,7 +11,8 @@ from datetime import UTC, datetime
 
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Progress
-from fedoperator.sites.agent import actions
+from fedoperator.sites.agent import actions, readiness
+from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import SITE_NOT_READY, Action, NextStep, TaskState, next_step
@@ -51,13 +53,28 @@ def advance(agent: Agent, requests: Mapping[str, OfferedTask]) -> None:
             is_refused=decision.is_final,
             reported=None if is_due else record.reported,
         )
+        has_passed, probe_line = _advance_probe(agent, request, decision)
         if state.blockers:
             step = next_step(state)
             if not state.lacks_consent:  # the coordinator learns only that the answer is no
                 step = NextStep(step.action, Progress(reason=SITE_NOT_READY))
             line = format_status(name, state, step, agent.consents.flags)
+        elif readiness.is_required(request, decision.consent) and not has_passed:
+            step = NextStep(Action.WAIT, Progress(reason=SITE_NOT_READY))
+            line = probe_line or f"{format_title(offer)} has consent, and is preparing for a task"
         else:
             step = NextStep(Action.WAIT, Progress())
             line = f"{format_title(offer)} has consent, and is waiting for a task"
         agent.terminal.set_status(name, line)
         actions.take_step(agent, name, state, step, decision.consent)
+
+
+def _advance_probe(
+    agent: Agent, request: OfferedTask, decision: ConsentDecision
+) -> tuple[bool, str]:
+    if (probe := readiness.build_probe(request)) is None:
+        return False, ""
+    try:
+        return readiness.advance(agent, probe, decision)
+    except OSError as error:
+        return False, f"cannot find out whether the site is ready: {error}; retrying"

@@ -18,7 +18,14 @@ from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem, WorkloadState
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import actions, early_requests, live_progress, observe, retention
+from fedoperator.sites.agent import (
+    actions,
+    early_requests,
+    live_progress,
+    observe,
+    readiness,
+    retention,
+)
 from fedoperator.sites.agent.check.trial import Tools
 from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.model_actions import ModelActions
@@ -28,6 +35,7 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_status
 from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
+from fedoperator.sites.records import probe_notes
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.sites.records.consent.shown_request import RESTORE_WARNING
 from fedoperator.sites.records.restores import OTHER_FOLDER_WARNING, Loss
@@ -64,7 +72,7 @@ def poll(agent: Agent) -> bool:
         if agent.tasks is not None:
             changed |= _advance_tasks(agent, agent.tasks)
             early_requests.advance(agent, agent.early)
-        agent.recorder.poll(agent.tasks or ())
+        agent.recorder.poll({*(agent.tasks or ()), *agent.probes})
         if agent.tasks is not None:
             agent.results.poll(agent.trainings or {})
         live_progress.show_progress(agent)
@@ -79,7 +87,7 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
     started, changed = agent.runner.statuses(), False
     newest = _newest_offer_ids([*tasks.values(), *agent.early.values()])
     kept = retention.select_last_failures(started)
-    for name in sorted(tasks.keys() | started.keys()):
+    for name in sorted((tasks.keys() | started.keys()) - agent.probes.keys()):
         task, workload = tasks.get(name), started.get(name)
         is_unsettled = workload and workload.finished and not agent.copies.is_settled(name)
         if is_unsettled or agent.checks.owns(name) or (task is None and name in kept):
@@ -121,7 +129,9 @@ def _stop_tasks_without_consent(agent: Agent) -> None:
 def _sweep(agent: Agent) -> None:
     """Delete the files of finished trainings, even if the gateway never responds again."""
     if time.monotonic() - agent.swept_at >= _SWEEP_INTERVAL:
-        retention.sweep(agent.folder, agent.runner, agent.list_open_offers() + agent.checks.offers)
+        offers = agent.list_open_offers()
+        retention.sweep(agent.folder, agent.runner, offers + agent.checks.offers)
+        probe_notes.retain(agent.folder.root, offers)
         agent.swept_at = time.monotonic()
 
 
@@ -217,7 +227,8 @@ def _handle_offers(agent: Agent, listing: Listing) -> None:
         message = f"the gateway refused a second agent with this site's key at {second_agent}"
         agent.terminal.set_status(_SECOND_AGENT, f"{message}; replace the key unless it is yours")
     agent.early = early_requests.select(listing)
-    listed = agent.tasks.keys() | agent.early.keys()
+    agent.probes = readiness.list_probes(agent.early)
+    listed = agent.tasks.keys() | agent.early.keys() | agent.probes.keys()
     agent.transfers.cancel_withdrawn(listed)
     agent.remove_unneeded()
     agent.terminal.retain_topics(listed | _TOPICS)

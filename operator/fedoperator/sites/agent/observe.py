@@ -21,7 +21,7 @@ def observe_task(
     if record.unrecorded is not None:
         transfer = TransferStatus(percent=0, total=0, problem=record.unrecorded)
     state = TaskState(
-        offered=(agent.tasks or {}).get(offer_id),
+        offered=(agent.tasks or {}).get(offer_id) or agent.probes.get(offer_id),
         blockers=decision.blockers,
         is_refused=decision.is_final,
         workload=workload,

@@ -9,6 +9,7 @@ because the library is part of the training's image, and sees only a copy of the
 import json
 import shlex
 from collections.abc import Iterable
+from pathlib import Path
 
 from fedoperator.api.consent import DEFAULT_LEDGER, Blocker, MissingTraining, SiteSettings
 from fedoperator.protocol.offers import Offer
@@ -16,12 +17,12 @@ from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.ledger import charges, copies, migration, shared_updates, task_records
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records import nofollow, probe_notes, storage
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.ledger import location, logged_spending, old_noise, overview
+from fedoperator.sites.records.ledger import location, logged_spending, old_noise
 from fedoperator.sites.records.ledger.location import Location
 from fedoperator.sites.records.ledger.overview import read_whole
 from fedtrain.contract import (
@@ -33,8 +34,8 @@ from fedtrain.contract import (
     read_global_history,
 )
 from fedtrain.contract.spending import read_spending
-from fedtrain.privacy import gaps, ledger
-from fedtrain.privacy.ledger import Ledger, LedgerError
+from fedtrain.privacy import gaps, ledger, room
+from fedtrain.privacy.ledger import Ledger, LedgerError, Limit
 
 _LACKS_TRAININGS = "the site's privacy ledger lacks earlier trainings"
 _TEXT_LIMIT = 2**28
@@ -57,6 +58,7 @@ def check_start(
         uncounted = _uncounted_claims(folder, offer, given, consents)
         part = copies.locate(folder.root, offer, given)
         unfit = shared_updates.check_start(offer.task, part, ledgers) if name in ledgers else []
+        noted = probe_notes.read(folder.root, offer) if offer.is_early else []
     except (LedgerError, OSError) as error:
         return [_explain_unreadable(error)]
     if (loss := losses.get(name)) is not None:
@@ -87,11 +89,39 @@ def check_start(
         remedy = f"copy the folder privacy/ of the claim {claim} to {path}/{claim}/privacy"
         return [blockers.build(Reason.LEDGER_INCOMPLETE, _LACKS_TRAININGS, remedy)]
     # A task that has been offered fails instead, so that its round need not wait.
-    if offer.is_early and not unfit and overview.lacks_room(folder.root, offer, given):
+    if offer.is_early and not unfit and lacks_room(folder.root, offer, given):
         message = "the site's privacy limit has no room for the training"
         remedy = f"raise it with `fedtrain privacy limit EPSILON --folder {path}`"
         return [blockers.build(Reason.NO_ROOM, message, remedy)]
-    return check_history(folder, offer, given) or unfit
+    return check_history(folder, offer, given) or unfit or noted
+
+
+def lacks_room(root: Path, offer: Offer, given: SiteSettings) -> bool:
+    """Whether a limit would keep a new training from its first step, by the task's own rule."""
+    task = offer.task
+    if task.budget is None or task.role is not Role.TRAIN:
+        return False
+    try:
+        known = ledger.read(copies.locate(root, offer, given).folder)
+    except (LedgerError, OSError):
+        return False  # `check_start` says so, and no task starts
+    if any(one.uid == task.uid for one in known.updates):
+        return False
+    if shared_updates.has_share(task):
+        return shared_updates.find_lack_of_room(task, known) is not None
+    budget = Limit(epsilon=task.budget["epsilon"], delta=task.budget["delta"])
+    return room.find_full_limit(known, task.uid, budget) is not None
+
+
+def check_count(folder: RunDir, probe: Offer, given: SiteSettings) -> Problem | None:
+    """Why a probe that has succeeded does not count: its noisy count must be in the ledger."""
+    try:
+        known = ledger.read(copies.locate(folder.root, probe, given).folder)
+    except (LedgerError, OSError) as error:
+        return Problem(reason="LedgerDamaged", message=str(error))
+    if shared_updates.has_share(probe.task) or known.count_of(probe.task.uid) is not None:
+        return None
+    return Problem(reason=charges.BYPASSED.reason, message="the task has not counted its people")
 
 
 def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[Blocker]:

@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from fedoperator.api.consent import Blocker
 from fedoperator.common import escape
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.notices import TrainingNotice
@@ -27,6 +28,25 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.records import base_cache, storage
 from fedoperator.sites.records.restores import Tokens
 from fedtrain.contract import ProgressRecord
+
+
+@dataclass(slots=True, kw_only=True)
+class ProbeRun:
+    """How far a probe has got; see `readiness`. Times are in monotonic seconds.
+
+    Args:
+        terms: The task and the consent for which all this holds.
+        passed: None until its current run has ended.
+        failure: What the owner is told about the last run that ended.
+    """
+
+    terms: object
+    has_started: bool = False
+    running_since: float = field(default_factory=time.monotonic)
+    passed: bool | None = None
+    failure: list[Blocker] = field(default_factory=list)
+    failures: int = 0
+    retry_at: float = 0.0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -57,6 +77,7 @@ class TaskRecord:
     progress_at: float | None = None
     line_at: float | None = None
     is_long: bool = False
+    probe: ProbeRun | None = None
     last_read: dict[bool, tuple[ProgressRecord, float]] = field(default_factory=dict)
 
 
@@ -70,6 +91,7 @@ class Agent:
         cursor: Identifies the last list of offers, so that the gateway can wait for a change.
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
         early: The requests of the participants that have no task, by offer id.
+        probes: The tasks that the site may run to answer them, by their own ids.
         trainings: The gateway's notices by training uid; None if it sends none, as older ones do.
         rosters: The unchecked rosters that the gateway has sent, by training uid.
         records: By offer id, like `tasks` and `early`.
@@ -94,6 +116,7 @@ class Agent:
     cursor: str = ""
     tasks: dict[str, OfferedTask] | None = None
     early: dict[str, OfferedTask] = field(default_factory=dict)
+    probes: dict[str, OfferedTask] = field(default_factory=dict)
     trainings: Mapping[str, TrainingNotice] | None = None
     rosters: dict[str, str] = field(default_factory=dict)
     records: dict[str, TaskRecord] = field(default_factory=lambda: defaultdict(TaskRecord))
@@ -151,9 +174,8 @@ class Agent:
 
     def list_open_offers(self) -> list[Offer]:
         """The gateway also lists finished tasks, but their files are no longer needed."""
-        return [
-            one.offer for one in (self.tasks or {}).values() if one.offer and not one.is_finished
-        ]
+        listed = (*(self.tasks or {}).values(), *self.probes.values())
+        return [one.offer for one in listed if one.offer and not one.is_finished]
 
     def remove_unneeded(self) -> None:
         tasks, started = (self.tasks or {}).items(), self.runner.statuses()

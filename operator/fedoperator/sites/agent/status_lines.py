@@ -28,7 +28,8 @@ _MAX_LINES = 5
 
 
 def format_title(offer: Offer) -> str:
-    task, number = offer.task, "" if offer.is_early else f", round {offer.task.round}"
+    task = offer.task
+    number = "" if offer.is_early or task.probe else f", round {task.round}"
     return f"{task.training}{number}: {task.participant}"
 
 

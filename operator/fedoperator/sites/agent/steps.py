@@ -54,7 +54,7 @@ _MESSAGES = {
 }
 _IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed", "NotSealed")
 """Why the agent withholds every update of an image, so that a retry would be in vain."""
-_UNKNOWN_FIELD = "does not fit this version of fedtrain"
+UNKNOWN_FIELD = "does not fit this version of fedtrain"
 """What the trainers of all versions say about a task with a field that they do not know."""
 _OLD_IMAGE = "the site's fedtrain is too old for this task; upgrade the image or the package"
 
@@ -222,7 +222,7 @@ def _redact(problem: Problem) -> str:
 
 
 def _is_from_old_image(problem: Problem) -> bool:
-    has_unknown_field = problem.reason == "BadTask" and _UNKNOWN_FIELD in problem.message
+    has_unknown_field = problem.reason == "BadTask" and UNKNOWN_FIELD in problem.message
     return has_unknown_field or old_image.explain_failure(problem) is not None
 
 

@@ -47,7 +47,8 @@ class TaskNotes:
 
     def collect(self, task: TaskRecord, workload: WorkloadStatus | None) -> None:
         """Show and keep the notes of a task that has ended. Raises OSError."""
-        self._collect_files(task)
+        if not task.is_probe:  # it has trained on nothing
+            self._collect_files(task)
         if not task.has_budget:
             return
         if task.role in _FAILURES:

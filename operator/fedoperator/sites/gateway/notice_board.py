@@ -11,6 +11,7 @@ from pathlib import Path
 
 from fedoperator.protocol import notices
 from fedoperator.protocol.announcement import Announcement, FinalModel
+from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.notices import TrainingNotice, TrainingResult
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.sites.gateway import model_files, patches
@@ -61,6 +62,22 @@ class NoticeBoard:
 
     def find_request(self, site: str, offer_id: str) -> Offer | None:
         return self.list_requests(site).get(offer_id)
+
+    def find_probe(self, site: str, offer_id: str) -> Offer | None:
+        """The task that a site runs for itself before it answers a request, for its downloads."""
+        for offer in self.list_requests(site).values():
+            model = self.describe_wait(site, OfferedTask(offer=offer)).model
+            if model is not None and (probe := offer.to_probe(model)).id == offer_id:
+                return probe
+        return None
+
+    def describe_wait(self, site: str, request: OfferedTask) -> OfferedTask:
+        """Add to a request whether its training waits for the answer, and the initial model."""
+        assert request.offer is not None
+        training = (self._by_site or {}).get(site, {}).get(request.offer.task.uid)
+        if training is None or not training.awaits_sites:
+            return request
+        return replace(request, is_awaited=True, model=training.initial_model)
 
     def find_name(self, site: str, uid: str) -> str | None:
         """The name of the training `uid`, if it has a participant at the site."""
@@ -113,7 +130,13 @@ def _summarize(site: str, announcements: Mapping[str, Announcement]) -> dict[str
     """The facts whose change is worth waking a site for. Each round passes through several phases,
     and the sites can learn of those with their next listing."""
     return {
-        uid: (one.is_idle and one.phase, one.model, one.participants[site], one.requests.get(site))
+        uid: (
+            one.is_idle and one.phase,
+            one.model,
+            one.initial_model,
+            one.participants[site],
+            one.requests.get(site),
+        )
         for uid, one in announcements.items()
     }
 

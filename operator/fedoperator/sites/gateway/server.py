@@ -22,7 +22,7 @@ from fedoperator.api.site import SiteTraining
 from fedoperator.common import escape
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import ProposedRoster
-from fedoperator.protocol.listing import TOKENS_HEADER, Listing
+from fedoperator.protocol.listing import TOKENS_HEADER, Listing, OfferedTask
 from fedoperator.protocol.notices import (
     FEATURES_HEADER,
     IDLE_PHASES,
@@ -30,7 +30,7 @@ from fedoperator.protocol.notices import (
     ResultReport,
     TrainingNotice,
 )
-from fedoperator.protocol.offers import Offer, Progress
+from fedoperator.protocol.offers import Progress
 from fedoperator.protocol.routes import Route
 from fedoperator.resources.metadata import format_time
 from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, SITE_AWAY, UPLOAD_FAILING, UPLOADING
@@ -270,7 +270,9 @@ class Gateway:
         tasks = self._store.tasks_by_site().get(site, {})
 
         def build() -> dict[str, Any]:
-            notices, requests = self.notices.list_notices(site), self.notices.list_requests(site)
+            notices, requests = self.notices.list_notices(site), {}
+            for name, offer in self.notices.list_requests(site).items():
+                requests[name] = self.notices.describe_wait(site, self._base_models.measure(offer))
             return _build_offer_list(tasks, requests, notices, self._exchange, self._base_models)
 
         listing = await asyncio.to_thread(build)
@@ -354,9 +356,19 @@ async def _wait_for_any(events: Iterable[asyncio.Event], seconds: float) -> None
             wait.cancel()
 
 
+def _measure_model(request: OfferedTask, exchange: Path) -> OfferedTask:
+    if request.offer is None or request.model is None:
+        return request
+    try:
+        model = find_model(request.offer.to_probe(request.model).task, exchange)
+    except FileNotFoundError:  # a network volume may not show it yet
+        return replace(request, model=None)
+    return replace(request, files=model.sizes)
+
+
 def _build_offer_list(
     tasks: Mapping[str, SiteTask],
-    requests: Mapping[str, Offer],
+    requests: Mapping[str, OfferedTask],
     notices: list[TrainingNotice] | None,
     exchange: Path,
     base_models: BaseModels,
@@ -377,7 +389,7 @@ def _build_offer_list(
         patches = describe_patches(task.offer.task, exchange) if sizes else {}
         listed = base_models.measure(task.offer)
         offers[name] = replace(listed, files=sizes, state=task.progress.state, patches=patches)
-    early = {name: base_models.measure(offer) for name, offer in requests.items()}
+    early = {name: _measure_model(request, exchange) for name, request in requests.items()}
     trainings = None if notices is None else {notice.uid: notice for notice in notices}
     idle = {notice.uid for notice in notices or () if notice.phase in IDLE_PHASES}
     # Count tasks whose model is gone too, so that a script stays while its site is not invited.

@@ -41,7 +41,7 @@ class TransferHandlers:
 
     async def send_model_file(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the task's global model, or the bytes in `Range`."""
-        task = get_task(self._store, site, request.match_info["id"])
+        task = self._find_reader(site, request.match_info["id"])
         model, file = await self._find_model(task), request.match_info["file"]
         if file not in model.sizes:
             raise RequestError(404, "FileUnknown", f"{file[:200]!r} is not part of this model")
@@ -54,7 +54,7 @@ class TransferHandlers:
     async def send_base_file(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the base model that a task or a request names, or the bytes in `Range`."""
         name, file = request.match_info["id"], request.match_info["file"]
-        offer = self._notices.find_request(site, name) or get_task(self._store, site, name).offer
+        offer = self._notices.find_request(site, name) or self._find_reader(site, name).offer
         files = await asyncio.to_thread(self._base_models.find_files, offer)
         if file not in files:
             raise RequestError(404, "FileUnknown", f"the base model has no file {file[:200]!r}")
@@ -87,6 +87,12 @@ class TransferHandlers:
                 if format_crc(await request_body.receive_chunk(request, opened, chunk)) != crc:
                     raise request_body.damaged_chunk_error(f"the CRC-32 of the chunk is not {crc}")
         return web.Response(status=204)
+
+    def _find_reader(self, site: str, offer_id: str) -> SiteTask:
+        """The task or probe for which a site downloads a model. Raises RequestError."""
+        is_task = offer_id in self._store.tasks_by_site().get(site, {})
+        probe = None if is_task else self._notices.find_probe(site, offer_id)
+        return SiteTask(site=site, offer=probe) if probe else get_task(self._store, site, offer_id)
 
     async def _find_model(self, task: SiteTask) -> ModelFiles:
         try:

@@ -72,9 +72,7 @@ def copy_last_model(task: ImportTask, root: Path) -> Message:
         if folder.parent.name.isdecimal() and folder.name.isdecimal():
             numbered[int(folder.parent.name), int(folder.name)] = folder
     if not numbered:
-        message = (
-            f"spec.model.path: {task.source} has no global model; check it, or restore it"
-        )
+        message = f"spec.model.path: {task.source} has no global model; check it, or restore it"
         raise DataError("EarlierModelMissing", message)
     source = numbered[max(numbered)]
     try:

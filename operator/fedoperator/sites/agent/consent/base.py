@@ -15,13 +15,13 @@ from fedoperator.api.consent import (
 )
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.roster_terms import RosterTerms
+from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.agent.consent.context import with_context
 from fedoperator.sites.records import restores
 from fedoperator.sites.records.consent import blockers, earlier, shared_noise, shown_request
 from fedoperator.sites.records.consent.blockers import Reason, lack_consent
 from fedoperator.sites.records.consent.coverage import Consent, find_blockers
 from fedoperator.sites.records.consent.recipe_command import check_answers
-from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import Role
 
 
@@ -102,7 +102,7 @@ def evaluate(
     found = found or list(check_code()) or list(check_site())
     if offer.task.budget is not None and (lack_consent(found) or offer.is_early):
         context = context.replace(
-            exceeds_limit=overview.lacks_room(root, offer, old.spec.give) or None
+            exceeds_limit=privacy_ledgers.lacks_room(root, offer, old.spec.give) or None
         )
     new = with_context(old.with_request(offer, now, found), context)
     return earlier.with_record(new, old, now), found

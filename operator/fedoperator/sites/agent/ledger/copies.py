@@ -237,7 +237,7 @@ class LedgerCopies:
         for name, foreseen in running.items():
             turns.reserve(copy / name, foreseen)
         seen = ledger.read(copy / record.part)
-        if record.key is not None:
+        if record.key is not None and not record.is_probe:
             record = record.replace(estimate=old_failures.estimate_noise(offer.task, seen))
         if (limit := seen.own_limit) is not None:
             record = record.replace(limit=[limit.epsilon, limit.delta])
@@ -258,7 +258,8 @@ class LedgerCopies:
             # Otherwise the copy would take back a limit that the owner has raised since.
             if found.own_limit and [found.own_limit.epsilon, found.own_limit.delta] == record.limit:
                 found = replace(found, own_limit=None)
-            if charges_first := charges.charges_first(self._root, found.folder):
+            charges_first = record.is_probe or charges.charges_first(self._root, found.folder)
+            if charges_first:
                 found = charges.drop_unconfirmed(found, record.key)
             is_old = not charges_first and record.key is not None and record.shared_task is None
             is_cut = is_old and charges.may_have_stepped(workload, has_run=record.has_run)
@@ -341,4 +342,5 @@ def _build_record(offer: Offer, part: Location) -> TaskRecord:
         ledger_name=part.name,
         part=part.part,
         began=ledger_shared.format_now(),
+        is_probe=bool(task.probe),
     )

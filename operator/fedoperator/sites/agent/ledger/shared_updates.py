@@ -9,6 +9,7 @@ import json
 import os
 import shlex
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from fedoperator.api.consent import Blocker
 from fedoperator.rounds.observed import Problem
@@ -50,8 +51,7 @@ def check_start(
 
     Raises LedgerError and OSError. ledgers: all of the site, by name.
     """
-    # Whether it may join depends on σ, which is the same for every roster.
-    if not has_share(task) or (first := _plan_update(task, minimum=2, colluders=1)) is None:
+    if not has_share(task) or (first := _plan_first(task)) is None:
         return []
     known = ledger.read(part.folder)
     if known.shared_of(task.uid):
@@ -61,15 +61,30 @@ def check_start(
     except ledger.SharedNoiseError as error:
         message = "with shared noise, a site takes part with one participant and ledger"
         return [blockers.build(Reason.UNFIT_FOR_SHARED_NOISE, message, str(error))]
-    spent = [event for one in ledgers[part.name].site for event in one.events()]
-    try:
-        ledger_shared.check_room(first, spent, ledgers[part.name].limits_for(task.uid))
-    except ledger.SharedNoiseError as error:
+    if (lack := find_lack_of_room(task, ledgers[part.name])) is not None:
         path = shlex.quote(str(part.whole.old_folder))
         message = "the site's privacy limit has no room for all rounds of the training"
-        remedy = f"{error} with `fedtrain privacy limit EPSILON --folder {path}`"
+        remedy = f"{lack} with `fedtrain privacy limit EPSILON --folder {path}`"
         return [blockers.build(Reason.NO_ROOM, message, remedy)]
     return []
+
+
+def find_lack_of_room(task: ParticipantTask, known: Ledger) -> str | None:
+    """Why a limit of the ledger does not let a participant join, if one does not."""
+    if (first := _plan_first(task)) is None:
+        return None
+    spent = [event for one in known.site for event in one.events()]
+    try:
+        ledger_shared.check_room(first, spent, known.limits_for(task.uid))
+    except ledger.SharedNoiseError as error:
+        return str(error)
+    return None
+
+
+def _plan_first(task: ParticipantTask) -> SharedUpdate | None:
+    """Whether a participant may join depends on σ, which is the same for every roster. A request
+    is attempt 0, which no entry can have."""
+    return _plan_update(replace(task, attempt=max(1, task.attempt)), minimum=2, colluders=1)
 
 
 def check_charges(part: Location, record: TaskRecord, found: Ledger) -> Problem | None:

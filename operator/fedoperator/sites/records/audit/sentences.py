@@ -179,6 +179,8 @@ def _describe_withheld(entry: Entry) -> str:
 
 
 def _name_work(entry: Entry) -> str:
+    if entry.get("probe") is True:
+        return "run the first task up to its first step, to see whether your site is ready"
     role = str(entry.get("role"))
     return _WORK.get(role.lower()) or f"run {_quote(role)}"
 

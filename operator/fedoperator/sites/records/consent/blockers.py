@@ -31,6 +31,7 @@ class Reason(enum.StrEnum):
     LIMIT_NEEDED = "LimitNeeded"
     NO_BUDGET = "NoBudget"
     NO_ROOM = "NoRoom"
+    FIRST_TASK_FAILS = "FirstTaskFails"
     UNKNOWN = "Unknown"
 
 

@@ -53,7 +53,7 @@ CHECKED_FIELDS = frozenset(
 UNCHECKED_FIELDS = frozenset(
     {"task.round", "task.attempt", "task.model", "task.output", "task.seed", "task.deadline"}
     | {"task.base", "task.adapters", "task.strategy", "task.proximal", "task.pull"}
-    | {"task.optimizer_state", "task.codec", "task.unit", "task.sealing"}
+    | {"task.optimizer_state", "task.codec", "task.unit", "task.sealing", "task.probe"}
     | {"trainer.hang_timeout", "trainer.termination_grace_period_seconds"}
 )
 """Fields that may have any value. They set the model, algorithm and time limits of a round, but

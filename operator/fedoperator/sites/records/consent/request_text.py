@@ -67,6 +67,7 @@ def list_rows(
         ("Resources", describe_limits(allow.most)),
         ("Sends", _describe_outputs(allow, spec)),
         *(() if is_trial else [("", _describe_progress(allow, spec, context))]),
+        *(() if is_trial else _describe_readiness(allow, context)),
         *(() if is_trial else _describe_initial_model(allow)),
         *(() if is_trial else _describe_counts(allow, spec)),
         ("Coordinator", quote(context.coordinator) if context.coordinator else "not recorded"),
@@ -219,6 +220,22 @@ def _describe_progress(allow: Permissions, spec: ConsentSpec, context: RequestCo
         return f"{figures}, but not the loss."
     is_open = allow.roster is None or context.key_holders == []
     return f"{figures}, and the training loss{'' if is_open else ' unless updates are sealed'}."
+
+
+def _describe_readiness(allow: Permissions, context: RequestContext) -> Iterator[Row]:
+    if not context.probes or allow.budget is None:
+        return
+    text = (
+        "Before round 1, your site runs the task on your data up to its first step, perhaps "
+        "several times, and tells the coordinator only whether it is ready. That shows whether "
+        "your files fit and your limit has room"
+    )
+    if allow.shared_noise is None:
+        text += (
+            ", and can reveal the one noisy count of your people. The count is charged even if "
+            "the training never starts"
+        )
+    yield "", f"{text}."
 
 
 def _describe_initial_model(allow: Permissions) -> Iterator[Row]:

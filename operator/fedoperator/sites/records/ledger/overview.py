@@ -1,14 +1,10 @@
 """Says what a site's privacy ledgers have spent, and what they lack."""
 
-from pathlib import Path
-
-from fedoperator.api.consent import DEFAULT_LEDGER, LEDGERS_LIMIT, SiteSettings
-from fedoperator.protocol.offers import Offer
+from fedoperator.api.consent import LEDGERS_LIMIT
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.ledger import location, logged_spending
 from fedoperator.sites.records.ledger.location import Location
-from fedtrain.contract import Role
-from fedtrain.privacy import accounting, ledger
+from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 
 _NOT_COMPARED = "No work starts, because a ledger or the audit log cannot be read."
@@ -33,26 +29,6 @@ def describe(folder: RunDir) -> dict[str, str]:
         return {name: f"{text} {_NOT_COMPARED}"[:2000] for name, text in found.items()}
     found |= {name: loss.summarize() for name, loss in losses.items()}
     return dict(list(found.items())[:LEDGERS_LIMIT])
-
-
-def lacks_room(root: Path, offer: Offer, given: SiteSettings) -> bool:
-    """Whether a limit would keep a new training from its first step, by the trainer's own rule."""
-    task = offer.task
-    if task.budget is None or task.role is not Role.TRAIN:
-        return False
-    try:
-        known = ledger.read(Location(root, given.ledger or DEFAULT_LEDGER).folder)
-    except (LedgerError, OSError):
-        return False  # `describe` says so, and no task starts
-    if any(one.uid == task.uid for part in known.site for one in part.updates):
-        return False
-    spent = [event for part in known.site for event in part.events(lambda uid: uid != task.uid)]
-    least = accounting.MIN_SHARE * task.budget["epsilon"], task.budget["delta"]
-    return any(
-        accounting.epsilon([*spent, accounting.whole_budget_event(*least)], limit.delta)
-        > limit.epsilon
-        for limit in known.limits_for(task.uid)
-    )
 
 
 def read_whole(whole: Location) -> Ledger:

@@ -1,0 +1,151 @@
+"""Finds out whether the first task of a private training will run, by running it as a *probe*.
+
+A probe is the task of round 1, with the real initial model, data and ledger, that stops before its
+first step. So it asks the task's own rules, and with local noise it draws the training's one noisy
+count, which all later probes and tasks reuse. Nothing of it is reported: `early_requests` turns its
+outcome into a yes or no, and only the owner learns the cause.
+"""
+
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import timedelta
+
+from fedoperator.api.consent import Blocker
+from fedoperator.common import backoff
+from fedoperator.protocol.listing import OfferedTask
+from fedoperator.protocol.offers import Offer
+from fedoperator.rounds.observed import Problem, WorkloadState, WorkloadStatus
+from fedoperator.sites.agent import actions, observe, privacy_ledgers
+from fedoperator.sites.agent.consent.base import ConsentDecision
+from fedoperator.sites.agent.state import Agent, ProbeRun
+from fedoperator.sites.agent.status_lines import format_status, format_title
+from fedoperator.sites.agent.steps import UNKNOWN_FIELD, next_step
+from fedoperator.sites.records import probe_notes, storage
+from fedoperator.sites.records.consent import blockers, shown_request
+from fedoperator.sites.records.consent.blockers import Reason
+from fedoperator.sites.records.consent.coverage import Consent
+from fedtrain.contract import PROBE_FIELD
+
+TIME_LIMIT = 3600.0
+"""Seconds that a probe may run, during which the site's other private tasks may have to wait."""
+
+_FIRST_WAIT, _LONGEST_WAIT = timedelta(seconds=15), timedelta(minutes=15)
+"""A probe that has failed is repeated, because nothing tells the agent that a file was repaired."""
+
+_TOO_SLOW = Problem(reason="TimeLimit", message="the task did not reach its first step in an hour")
+
+
+def build_probe(request: OfferedTask) -> OfferedTask | None:
+    """The probe that would answer a request, once there is an initial model."""
+    if request.offer is None or not request.is_awaited or request.model is None:
+        return None
+    return replace(request, offer=request.offer.to_probe(request.model), state="Pending")
+
+
+def list_probes(requests: Mapping[str, OfferedTask]) -> dict[str, OfferedTask]:
+    """The probes of the requests, by their own ids."""
+    probes = filter(None, map(build_probe, requests.values()))
+    return {probe.offer.id: probe for probe in probes if probe.offer is not None}
+
+
+def is_required(request: OfferedTask, consent: Consent | None) -> bool:
+    """Whether the answer depends on a probe, of which the owner must have been told."""
+    shown = None if consent is None else shown_request.find(consent.spec)
+    return request.is_awaited and shown is not None and bool(shown.probes)
+
+
+def advance(agent: Agent, probe: OfferedTask, decision: ConsentDecision) -> tuple[bool, str]:
+    """Take the probe's next step. Returns whether it has passed, and a line for the owner, if the
+    request's blockers do not say it all. Raises OSError."""
+    offer, consent, root = probe.offer, decision.consent, agent.folder.root
+    assert offer is not None
+    noted = probe_notes.read(root, offer)
+    is_blocked = any(blocker not in noted for blocker in decision.blockers)
+    workload = agent.runner.statuses().get(offer.id)
+    if consent is None or is_blocked or not is_required(probe, consent):
+        if workload is not None and not workload.finished and not workload.deleting:
+            agent.runner.stop(workload)
+            agent.records[offer.id].probe = None
+        return False, ""
+    terms = offer, consent.spec.replace(check=None)
+    run = agent.records[offer.id].probe
+    if run is None or run.terms != terms:
+        run = agent.records[offer.id].probe = ProbeRun(terms=terms)
+    if run.has_started and run.passed is None:
+        _follow(agent, run, offer, consent, workload)
+    gaps = privacy_ledgers.check_history(agent.folder, offer, consent.spec.give)
+    probe_notes.write(root, offer, gaps or run.failure)
+    if run.passed is False and time.monotonic() >= run.retry_at:
+        run.has_started, run.passed = False, None
+    if gaps or run.passed is not None:
+        return bool(run.passed) and not gaps, ""
+    if not run.has_started and workload is not None:  # it is from other terms, or another agent
+        if not workload.deleting:
+            agent.runner.stop(workload)
+        return False, ""
+    decision = replace(decision, blockers=())
+    state = observe.observe_task(agent, offer.id, workload, decision)
+    if workload is None:
+        step = replace(next_step(state), progress=None)
+        run.has_started = actions.take_step(agent, offer.id, state, step, consent)
+        return False, format_status(offer.id, state, step, agent.consents.flags)
+    problem = None if workload.finished else workload.problem
+    wait = "" if problem is None else f"; waiting: {problem.reason}: {problem.message}"
+    return False, f"{format_title(offer)} is running its first task up to the first step{wait}"
+
+
+def _follow(
+    agent: Agent, run: ProbeRun, offer: Offer, consent: Consent, workload: WorkloadStatus | None
+) -> None:
+    """Record the outcome of a probe that has ended, once the ledger has its count."""
+    if workload is None:
+        return
+    if workload.state is not WorkloadState.READY:
+        run.running_since = time.monotonic()
+    if workload.finished and agent.copies.is_settled(offer.id):
+        problem = _judge(agent, offer, consent, workload)
+    elif time.monotonic() - run.running_since > TIME_LIMIT:
+        agent.runner.stop(workload)
+        problem = _TOO_SLOW
+    else:
+        return
+    # After a restore to before the count, another probe would draw a second one. The token is drawn
+    # whatever the outcome, because the gateway sees that it changes.
+    problem = agent.renew_token() or problem
+    run.passed, run.failure = problem is None, [] if problem is None else [_explain(problem)]
+    if problem is not None:
+        run.failures += 1
+        wait = backoff.delay(run.failures, _FIRST_WAIT, _LONGEST_WAIT)
+        run.retry_at = time.monotonic() + wait.total_seconds()
+        if problem.reason in storage.DAMAGED_MODEL_REASONS:
+            storage.remove_model(agent.folder, offer)
+
+
+def _judge(
+    agent: Agent, offer: Offer, consent: Consent, workload: WorkloadStatus
+) -> Problem | None:
+    """Why the first task would fail, according to a probe that has ended."""
+    if (refusal := agent.copies.find_refusal(offer.id)) is not None:
+        return refusal
+    if workload.state is WorkloadState.SUCCEEDED:
+        return privacy_ledgers.check_count(agent.folder, offer, consent.spec.give)
+    problem = workload.problem or Problem(reason="Failed", message="")
+    is_unknown = problem.reason == "BadTask" and UNKNOWN_FIELD in problem.message
+    if is_unknown and repr(PROBE_FIELD) in problem.message:
+        why = "its fedtrain is older than 0.6.0"
+        agent.log(f"{format_title(offer)} says that it is ready without trying, because {why}")
+        return None
+    return problem
+
+
+def _explain(problem: Problem) -> Blocker:
+    remedy = "correct that; the site tries again by itself, and at once if you restart its agent"
+    if problem.reason == "BudgetUnusable":
+        remedy += ". People are counted once, so further people count only in a new training"
+    return blockers.build(
+        Reason.FIRST_TASK_FAILS,
+        "the training's first task would fail",
+        remedy,
+        details=[f"{problem.reason}: {problem.message}"],
+    )
