@@ -2058,6 +2058,10 @@ spec:
                     type: boolean
                     description: Whether the agent would run the first task up to its first step;
                       see spec.shown.probes.
+                  followsOtherFolder:
+                    type: boolean
+                    description: Whether a site of this name has taken part before with another folder
+                      or volume. It is set until the owner first answers a request.
                   exceedsLimit:
                     type: boolean
                     description: Whether the site's privacy limit leaves too little room for the training's

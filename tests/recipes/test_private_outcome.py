@@ -143,6 +143,26 @@ def test_the_only_usable_record_changes_nothing(site, capfd, noisy_count, tests)
 
 
 @pytest.mark.parametrize(
+    ("record", "reason"),
+    [
+        ({"id": "a", "question": "w5", "completion": "w6"}, "ColumnMissing"),
+        ({"mrn": "a", "prompt": "w5", "completion": "w6"}, "ColumnMissing"),
+        ({"id": "a", "prompt": "w5 " * MAX_LENGTH, "completion": "w6"}, "BudgetUnusable"),
+    ],
+)
+def test_a_probe_counts_unless_no_record_has_the_columns(site, record, reason):
+    """So a wrong column can be corrected, and maxLength cannot ask whether anybody is usable."""
+    (site.data / "train.jsonl").write_text(json.dumps(record) + "\n")
+    site.words = ["--lora", "--files=train.jsonl", "--column=patient=id", "--column=prompt=prompt"]
+    site.patch.setattr(budget, "draw_noise", lambda _: 0)
+    task = site.task(steps=1, batchSize=BATCH, maxLength=MAX_LENGTH)
+    with pytest.raises(FedtrainError) as raised:
+        site.run(replace(task, budget=BUDGET, unit="Samples", probe=True))
+    assert raised.value.reason == reason
+    assert any(site.federation.scratch.rglob("counts.json")) == (reason == "BudgetUnusable")
+
+
+@pytest.mark.parametrize(
     ("words", "header", "odd"),
     [
         (("--freeze-base",), b"id,text,label\n", [b"['\\secret']", b"w10;w11", b""]),

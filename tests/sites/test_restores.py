@@ -17,6 +17,7 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.gateway.folder_tokens import FolderTokens
 from fedoperator.sites.gateway.site_records import SiteRecords
 from fedoperator.sites.records import account
+from fedoperator.sites.records.consent import shown_request
 from fedoperator.sites.records.restores import Loss, Tokens
 from tests.support.sites.agent import HURRIED, SCRIPT, Agent, is_over, over, reason
 from tests.support.sites.audit_logs import read_events
@@ -124,6 +125,20 @@ def test_a_new_folder_has_lost_nothing_but_one_from_before_0_5_may_have(site, tm
     assert Tokens(tmp_path).compare(LOST) is Loss.OTHER_FOLDER
     site.allow(offer())
     assert Tokens(site.root).compare(LOST) is Loss.RESTORED
+
+
+@pytest.mark.promise
+def test_a_backup_from_before_folders_had_ids_is_noticed_in_a_later_training(site):
+    (site.root / "tokens").write_text("a" * 32)
+    site.allow(offer())
+    site.consents.check(offer(), NOW)
+    assert Tokens(site.root).compare(None, LOST) is Loss.RESTORED
+
+
+def test_the_request_warns_of_a_lost_folder(site):
+    Tokens(site.root).compare(None, LOST)
+    consent = site.consents.check(offer(), NOW).consent
+    assert list(shown_request.list_warnings(consent)) == [shown_request.OTHER_FOLDER_WARNING]
 
 
 def expire(file: Path) -> None:

@@ -556,6 +556,10 @@ class RequestContext(StatusModel):
     probes: bool | None = None
     """Whether the agent would run the first task up to its first step; see spec.shown.probes."""
 
+    follows_other_folder: bool | None = None
+    """Whether a site of this name has taken part before with another folder or volume. It is set
+    until the owner first answers a request."""
+
     exceeds_limit: bool | None = None
     """Whether the site's privacy limit leaves too little room for the training's budget."""
 

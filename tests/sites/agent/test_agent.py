@@ -232,8 +232,9 @@ def test_a_full_disk_ends_the_agent_with_a_message(agent: Agent) -> None:
     resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (500, 500))
     agent.coordinator.offer("north", agent.coordinator.model())
     assert process.wait(timeout=30) == 1
-    assert agent.said.splitlines()[1].startswith("no space is left in")
-    assert len(agent.said.splitlines()) == 2
+    # Before that, it may warn of the folders that other tests have had at this gateway.
+    (last,) = agent.said.partition("connected")[2].splitlines()[1:]
+    assert last.startswith("no space is left in")
 
 
 def test_on_a_terminal_the_agent_asks_and_saves_the_answer(agent: Agent) -> None:

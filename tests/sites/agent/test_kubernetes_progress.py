@@ -91,7 +91,7 @@ class Site:
         self.agent = Agent(
             folder=RunDir(root),
             runner=SimpleNamespace(statuses=lambda: self.started, has_processes=None),
-            client=None,
+            client=SimpleNamespace(use_tokens=lambda _: None),
             consents=ClusterConsentStore(self, RunDir(root)),
             terminal=Terminal(root),
             requests=PendingRequests(lambda: None),

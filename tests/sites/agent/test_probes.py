@@ -144,11 +144,10 @@ def test_every_question_is_answered_from_one_count_and_no_step_runs(study, capsy
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(("people", "cause"), [("many", "ValueError"), (0, "NoSamples")])
-def test_data_that_cannot_be_read_costs_nothing_and_can_be_repaired(study, people, cause):
-    study.join(people)
+def test_data_that_cannot_be_read_costs_nothing_and_can_be_repaired(study):
+    study.join("many")
     study.allow()
-    study.await_cause(cause)
+    study.await_cause("ValueError")
     assert study.read_ledger().is_new
     (study.data / "people").write_text("400")
     study.await_answer(True)

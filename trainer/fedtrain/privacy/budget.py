@@ -36,9 +36,6 @@ from fedtrain.privacy.shares import Share
 from fedtrain.supervisor import trial_notes
 from fedtrain.supervisor.task_reader import runs_local_only
 
-_SURE = 7.0
-"""Gaussian noise exceeds so many standard deviations about once in 10^12 draws."""
-
 
 class AttemptBudget:
     """A participant's privacy budget in one attempt; only rank 0 uses it.
@@ -138,10 +135,6 @@ class AttemptBudget:
         if known.count_of(self._task.uid) is not None:
             return known
         noise = accounting.count_noise(self._budget.epsilon, self._budget.delta)
-        if self._task.probe and not patients and _SURE * noise < accounting.MIN_PATIENTS - 1:
-            # A wrong column leaves nobody, and that count would hold for the whole training. The
-            # answer reveals nothing, because it would be no for a single person as well.
-            raise DataError("NoSamples", "no record is usable, so nobody was counted yet")
         count = PatientCount(
             training=self._task.training,
             uid=self._task.uid,

@@ -37,8 +37,8 @@ from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.records import probe_notes
 from fedoperator.sites.records.consent.coverage import consent_name
-from fedoperator.sites.records.consent.shown_request import RESTORE_WARNING
-from fedoperator.sites.records.restores import OTHER_FOLDER_WARNING, Loss
+from fedoperator.sites.records.consent.shown_request import OTHER_FOLDER_WARNING, RESTORE_WARNING
+from fedoperator.sites.records.restores import Loss
 
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes

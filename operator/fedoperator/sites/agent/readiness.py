@@ -28,12 +28,13 @@ from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import PROBE_FIELD
 
 TIME_LIMIT = 3600.0
-"""Seconds that a probe may run, during which the site's other private tasks may have to wait."""
+"""Seconds that a probe may run, unless the round's deadline is longer. The site's other private
+tasks may have to wait for it."""
 
 _FIRST_WAIT, _LONGEST_WAIT = timedelta(seconds=15), timedelta(minutes=15)
 """A probe that has failed is repeated, because nothing tells the agent that a file was repaired."""
 
-_TOO_SLOW = Problem(reason="TimeLimit", message="the task did not reach its first step in an hour")
+_TOO_SLOW = Problem(reason="TimeLimit", message="the task did not reach its first step in time")
 
 
 def build_probe(request: OfferedTask) -> OfferedTask | None:
@@ -89,6 +90,7 @@ def advance(agent: Agent, probe: OfferedTask, decision: ConsentDecision) -> tupl
     if workload is None:
         step = replace(next_step(state), progress=None)
         run.has_started = actions.take_step(agent, offer.id, state, step, consent)
+        run.running_since = time.monotonic()
         return False, format_status(offer.id, state, step, agent.consents.flags)
     problem = None if workload.finished else workload.problem
     wait = "" if problem is None else f"; waiting: {problem.reason}: {problem.message}"
@@ -105,7 +107,7 @@ def _follow(
         run.running_since = time.monotonic()
     if workload.finished and agent.copies.is_settled(offer.id):
         problem = _judge(agent, offer, consent, workload)
-    elif time.monotonic() - run.running_since > TIME_LIMIT:
+    elif time.monotonic() - run.running_since > max(TIME_LIMIT, offer.task.deadline or 0):
         agent.runner.stop(workload)
         problem = _TOO_SLOW
     else:

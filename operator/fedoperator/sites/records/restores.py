@@ -17,13 +17,8 @@ from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import decisions, log
 
 _TOKENS_FILE, _ID_FILE, _RESTORE_FILE = "tokens", "folder-id", "restored"
+_OTHER_FOLDER_FILE = "other-folder"
 _SENT_TOKENS = 16
-
-OTHER_FOLDER_WARNING = (
-    "a site of this name has taken part at this coordinator before, and this folder has no record "
-    "of that. If it was yours, restore its backup, or check your privacy limit and what was spent "
-    "before you consent"
-)
 
 
 class Loss(enum.Enum):
@@ -54,10 +49,12 @@ class Tokens:
         """Take the two tokens of a `Listing`, and return what they show, if anything."""
         stored = self._read()
         known, loss = stored or [], None
-        if self._id is None and folder_token is not None:
-            # The gateway could go only by the site's name, which another site may have too.
-            if folder_token not in known:
-                loss = Loss.OTHER_FOLDER
+        if follows_other_folder(self._root) and self._has_answers():
+            (self._root / _OTHER_FOLDER_FILE).unlink()
+        # Without an id, the gateway could go only by the site's name, which another site may have
+        # too. But a folder with answers is a backup from before 0.6.0, or must be taken for one.
+        if self._id is None and folder_token is not None and not self._has_answers():
+            loss = None if folder_token in known else Loss.OTHER_FOLDER
             folder_token = None
         heard = [one for one in dict.fromkeys([token, folder_token]) if one is not None]
         unknown = [one for one in heard if one not in known]
@@ -67,6 +64,8 @@ class Tokens:
             loss = Loss.RESTORED
             write_atomic(self._root / _RESTORE_FILE, unknown[-1], durable=True)
             log.append(self._root, decisions.RESTORED, {})
+        if loss is Loss.OTHER_FOLDER:
+            write_atomic(self._root / _OTHER_FOLDER_FILE, "", durable=True)
         if unknown or stored is None:
             self._write([*known, *unknown])
         self._store_id()
@@ -123,3 +122,8 @@ def read_last(root: Path) -> str | None:
         with contextlib.suppress(FileNotFoundError):
             noticed.append((folder / _RESTORE_FILE).read_bytes())
     return hashlib.sha256(b" ".join(noticed)).hexdigest()[:16] if noticed else None
+
+
+def follows_other_folder(root: Path) -> bool:
+    """Whether the site has had another folder, and its owner has answered nothing in this one."""
+    return (root / _OTHER_FOLDER_FILE).exists()

@@ -34,12 +34,14 @@ class Split:
     Attributes:
         files: The data files from which the records were read.
         stems: Where the pieces are in the cache.
+        has_columns: As in `Tally`.
     """
 
     records: TokenDataset
     skipped: int
     files: TrainedFiles = field(compare=False)
     stems: Sequence[Path] = field(compare=False)
+    has_columns: bool = field(compare=False)
 
     def count_people(self) -> int | None:
         """The number of people with a record, or None if some record's person is not known."""
@@ -205,4 +207,4 @@ def _open_split(
     else:
         records = PiecedDataset(stems, [stored[name] for stored in pieces.values()])
     records.longest = total.longest if name == "kept" else None
-    return Split(records, total.counts.skipped.total(), files, stems)
+    return Split(records, total.counts.skipped.total(), files, stems, total.has_columns)

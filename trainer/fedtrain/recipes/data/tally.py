@@ -25,6 +25,7 @@ class Tally:
         quoting: The remarks that only the owner of the data may see.
         stored: How many records are in the splits `kept` and `held`; each window is one.
         longest: The most ids and the most labels in a row of `kept`.
+        has_columns: Whether any record has the columns, whatever the recipe made of it.
         only_left_out: For each file, whether all of its records were left out.
         label_lines, label_quotes, label_losses: The report on the labels. Records with labels are
             always a single piece.
@@ -37,6 +38,7 @@ class Tally:
     shapes: dict[tuple[str, ...], ShapeColumns] = field(default_factory=dict)
     tokens: int = 0
     unknown_tokens: int = 0
+    has_columns: bool = True
     only_left_out: dict[str, bool] = field(default_factory=dict)
     label_lines: Sequence[str] = ()
     label_quotes: Sequence[str] = ()
@@ -52,6 +54,7 @@ class Report:
         self._source, self._options, self._encoder = source, options, encoder
         self._columns = ColumnReport(columns, encoder.advise, for_owner=options.for_owner)
         self.total = Tally(counts=Counts(source, files), quoting=Counts(source, files))
+        self.total.has_columns = False
 
     def add(self, tally: Tally) -> None:
         total = self.total
@@ -60,6 +63,7 @@ class Report:
         self._columns.merge(tally.shapes)
         ids, labels = map(max, total.longest, tally.longest)
         total.longest = ids, labels
+        total.has_columns |= tally.has_columns
         total.tokens += tally.tokens
         total.unknown_tokens += tally.unknown_tokens
         for name, is_empty in tally.only_left_out.items():

@@ -81,6 +81,7 @@ class TokenizePass:
         `source` is the field that matched these files.
         """
         tally = Tally(counts=Counts(source, len(names)), quoting=Counts(source, len(names)))
+        tally.has_columns = False
         known, unknown = people.People(names), UnknownLabels()
         report = ColumnReport(self.columns, self._encoder.advise, for_owner=self._options.for_owner)
         contents = ContentReport(source, self._encoder)
@@ -92,6 +93,7 @@ class TokenizePass:
         ):
             for name, record in records:
                 report.add(record)
+                tally.has_columns |= not isinstance(record.values, UnusableRecord)
                 found = self._try_to_encode(record)
                 is_left_out = isinstance(found, LeftOut)
                 tally.only_left_out[name] = is_left_out and tally.only_left_out.get(name, True)

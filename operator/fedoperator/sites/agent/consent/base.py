@@ -97,7 +97,10 @@ def evaluate(
     Each check runs only if those before it pass, so a coordinator learns nothing about the site
     until its owner has consented.
     """
-    context = context.replace(restore=restores.read_last(root))
+    context = context.replace(
+        restore=restores.read_last(root),
+        follows_other_folder=restores.follows_other_folder(root) or None,
+    )
     found = find_blockers(old, offer, now) or shown_request.check(old.spec, context)
     found = found or list(check_code()) or list(check_site())
     if offer.task.budget is not None and (lack_consent(found) or offer.is_early):

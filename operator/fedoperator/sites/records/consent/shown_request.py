@@ -12,6 +12,11 @@ RESTORE_WARNING = (
     "a backup. You may have withdrawn or refused this training since, and your privacy ledger may "
     "lack what was spent since. Check both before you allow it."
 )
+OTHER_FOLDER_WARNING = (
+    "A site of this name has taken part at this coordinator before, and this folder has no record "
+    "of that. If it was yours, restore its backup, or check your privacy limit and what was spent "
+    "before you consent."
+)
 _LIMIT_WARNING = (
     "Your privacy limit leaves too little room for this training, so it will not start here unless "
     "you raise the limit with `fedtrain privacy limit`."
@@ -74,5 +79,8 @@ def follows_restore(consent: Consent) -> bool:
 def list_warnings(consent: Consent) -> Iterator[str]:
     if follows_restore(consent):
         yield RESTORE_WARNING
-    if (consent.status.context or RequestContext()).exceeds_limit:
+    context = consent.status.context or RequestContext()
+    if context.follows_other_folder:
+        yield OTHER_FOLDER_WARNING
+    if context.exceeds_limit:
         yield _LIMIT_WARNING
