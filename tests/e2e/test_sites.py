@@ -466,7 +466,8 @@ def test_a_private_attempt_that_dies_is_charged_and_repeated(hospital, claims, t
     show = ("python", "-m", "fedoperator.cli", "privacy", "show", "/site/scratch")
     _, shown = hospital("exec", "deploy/fedtrain-agent", "-n", SITE, "--", *show)
     assert re.search(r"charged +\S+ +1-2 of 2 +3 ", shown), shown
-    assert "whether your site is ready" in fedtrain(hospital.kubeconfig, "site", "log", "-n", SITE)
+    logged = fedtrain(hospital.kubeconfig, "site", "log", "-n", SITE)
+    assert re.search(r"readiness +charged\.hospital-a .*ready True", logged), logged
 
 
 @for_release

@@ -57,7 +57,7 @@ def find_blocker(context: Context) -> Problem | None:
     awaited = f"the quorum is ready ({count})"
     if ready >= spec.quorum.minimum:
         awaited = "two key holders are ready"
-    message = f"nobody spends privacy budget until {awaited}; {'; '.join(names)}"
+    message = f"nobody trains until {awaited}; {'; '.join(names)}"
     return Problem(reason=reasons[0], message=message)
 
 

@@ -139,6 +139,8 @@ def test_every_question_is_answered_from_one_count_and_no_step_runs(study, capsy
     assert not (study.data / "stepped").exists()
     assert {entry["probe"] for entry in read_entries(study.agent.out, "task")} == {True}
     assert not read_entries(study.agent.out, "result")
+    answers = [entry["ready"] for entry in read_entries(study.agent.out, "readiness")]
+    assert answers[:2] == [True, False]
     for file in study.agent.coordinator.out.rglob("*.*"):
         assert not file.is_file() or b"BudgetUnusable" not in file.read_bytes(), file
 

@@ -22,6 +22,7 @@ from fedoperator.sites.agent.state import Agent, ProbeRun
 from fedoperator.sites.agent.status_lines import format_status, format_title
 from fedoperator.sites.agent.steps import UNKNOWN_FIELD, next_step
 from fedoperator.sites.records import probe_notes, storage
+from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import blockers, shown_request
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
@@ -115,6 +116,9 @@ def _follow(
     # After a restore to before the count, another probe would draw a second one. The token is drawn
     # whatever the outcome, because the gateway sees that it changes.
     problem = agent.renew_token() or problem
+    task, reason = offer.task, None if problem is None else problem.reason
+    about = {"training": task.training, "uid": task.uid, "participant": task.participant}
+    log.append(agent.folder.root, "readiness", {**about, "ready": reason is None, "reason": reason})
     run.passed, run.failure = problem is None, [] if problem is None else [_explain(problem)]
     if problem is not None:
         run.failures += 1

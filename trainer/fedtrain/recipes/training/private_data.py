@@ -66,7 +66,9 @@ def prepare_privately(
         if task.probe and splits[0] is not None and not splits[0].has_columns:
             # Otherwise nobody would be counted, for the whole training. This must not depend on
             # which records are usable, because the coordinator can choose that with maxLength.
-            raise DataError("ColumnMissing", f"no record has the recipe's columns; see {file}")
+            cause = f"no record has the recipe's columns, which are listed in {file}"
+            remedy = "name yours with --column or --person of `fedtrain consent`"
+            raise DataError("ColumnMissing", f"{cause}; {remedy}")
         if get_rank() == 0:
             log(f"the numbers of read and skipped records stay at this participant, in {file}")
         return splits

@@ -178,6 +178,13 @@ def _describe_withheld(entry: Entry) -> str:
     return f"Your site's privacy rules kept a result from leaving{why}."
 
 
+def _describe_readiness(entry: Entry) -> str:
+    found = "is ready"
+    if entry.get("ready") is not True:
+        found = f"is not ready ({_quote(entry.get('reason'))})"
+    return f"Found that your site {found}. The coordinator hears only yes or no."
+
+
 def _name_work(entry: Entry) -> str:
     if entry.get("probe") is True:
         return "run the first task up to its first step, to see whether your site is ready"
@@ -216,6 +223,7 @@ _SENTENCES: Mapping[str, Callable[[Entry], str]] = {
     trained_files.EVENT: _describe_files,
     "withheld": _describe_withheld,
     "trial": _describe_trial,
+    "readiness": _describe_readiness,
     "evaluation failed": _describe_failure,
     "local training failed": _describe_failure,
     "model received": lambda entry: (

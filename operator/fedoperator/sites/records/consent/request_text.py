@@ -232,8 +232,8 @@ def _describe_readiness(allow: Permissions, context: RequestContext) -> Iterator
     )
     if allow.shared_noise is None:
         text += (
-            ", and can reveal the one noisy count of your people. The count is charged even if "
-            "the training never starts"
+            ", and can reveal the one noisy count of your people. Even if the training never "
+            "starts, that count costs about a fifth of its epsilon"
         )
     yield "", f"{text}."
 
