@@ -88,17 +88,14 @@ class Study:
         self.agent.stop()
         self.agent.start(DATA=str(self.data))
 
-    def read_record(self):
+    def list_answers(self) -> list[tuple[dict, dict]]:
+        """What the gateway has stored about this training, if anything."""
         sites = site_reader.read_folder(RunDir(self.agent.coordinator.out))
-        (record,) = [one for one in sites.stored["north"].status.trainings if one.uid == self.uid]
-        return record
+        trainings = sites.stored["north"].status.trainings
+        return [(one.consents, one.ready) for one in trainings if one.uid == self.uid]
 
     def await_answer(self, is_ready: bool) -> None:
-        def has_answered() -> bool:
-            record = self.read_record()
-            return (record.consents, record.ready) == ({"north": "Given"}, {"north": is_ready})
-
-        until(has_answered, 120)
+        until(lambda: self.list_answers() == [({"north": "Given"}, {"north": is_ready})], 120)
 
     def await_cause(self, words: str) -> None:
         """Wait until the owner can read this cause, while the coordinator has heard a plain no."""
