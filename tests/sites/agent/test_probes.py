@@ -76,6 +76,8 @@ class Study:
     def join(self, people: object, limit: float = 3, **trainer) -> None:
         (self.data / "people").write_text(str(people))
         self.ask(**trainer)
+        # The gateway may still list the training of the test before.
+        until(lambda: self.uid in str(self.agent.coordinator.ask("north", "GET", "offers").json))
         self.agent.start(DATA=str(self.data))
         until(lambda: "waiting for consent" in self.agent.said, 60)
         privacy("limit", limit, "--out", self.agent.out)
