@@ -2,6 +2,7 @@
 
 import pytest
 
+from fedoperator.controller import create_backoff
 from fedoperator.hub_client import HubClient
 from fedoperator.kube import errors
 from tests.support.controller.harness import NAME, OperatorCrashed, a_training
@@ -277,6 +278,14 @@ async def test_a_record_name_with_another_owner_blocks(harness):
     assert not await harness.jobs()
 
 
+async def outlast_quiet_tries(harness):
+    """At first, the operator counts on making room under a quota by itself."""
+    for _ in range(create_backoff.QUIET_TRIES + 1):
+        await harness.settle()
+        harness.advance_time(minutes=1)
+    await harness.settle()
+
+
 async def test_a_full_quota_is_reported_with_the_api_servers_message(harness):
     quota = {"metadata": {"name": "none"}, "spec": {"hard": {"count/jobs.batch": "0"}}}
     await harness.api.request("POST", harness.path("resourcequotas"), quota)
@@ -284,7 +293,7 @@ async def test_a_full_quota_is_reported_with_the_api_servers_message(harness):
     made["status"] = {"hard": {"count/jobs.batch": "0"}, "used": {"count/jobs.batch": "0"}}
     await harness.api.request("PUT", harness.path("resourcequotas", "none", "status"), made)
     await harness.apply(a_training())
-    await harness.settle()
+    await outlast_quiet_tries(harness)
     status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
     assert "exceeded quota" in status["message"]
@@ -305,7 +314,7 @@ async def test_a_job_beyond_a_quota_is_reported_and_made_once_there_is_room(harn
     assert len(await harness.jobs()) == 5
     assert asked.wake_at is not None
     assert asked.wake_at <= harness.clock(), "the next look reports a new trouble"
-    await harness.settle()
+    await outlast_quiet_tries(harness)
     waiting = (await harness.rounds())[1]["status"]["participants"]
     assert [p.get("reason") for p in waiting].count("Refused") == 11
     assert (await harness.status())["phase"] == "Blocked"

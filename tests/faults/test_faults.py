@@ -4,6 +4,7 @@ simple kills.
 
 import pytest
 
+from fedoperator.controller.rbac_check import IDENTITY_PERMISSIONS
 from tests.faults import run, runner
 from tests.faults.run import Point
 from tests.faults.runner import FaultRunner
@@ -34,7 +35,7 @@ async def test_it_asks_for_all_that_the_chart_grants_and_for_nothing_else(faults
     asked = undisturbed.verbs.union(*(outcome.verbs for outcome in outcomes))
     granted = {
         (group, resource, verb)
-        for group, resource, verbs in rbac.NAMESPACED + rbac.LEASES
+        for group, resource, verbs in [*rbac.NAMESPACED, *rbac.LEASES, *IDENTITY_PERMISSIONS]
         for verb in verbs.split()
     }
     assert asked <= granted
