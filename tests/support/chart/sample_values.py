@@ -43,6 +43,7 @@ OTHERWISE: dict[str, Any] = {
     "replicas": 2,
     "workers": 9,
     "logLevel": "DEBUG",
+    "jobRetention": "24h",
     "networkPolicy.apiServer.cidrs": ["192.0.2.1/32", "2001:db8::1/128"],
     "networkPolicy.apiServer.ports": [16443],
     "resources.requests": {"cpu": 1, "memory": "1Gi"},
