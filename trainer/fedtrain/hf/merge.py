@@ -4,8 +4,8 @@ The result is a whole model, which `from_pretrained` and inference servers open 
 merge runs on the CPU in fp32. An adapter that was trained on quantized weights is merged into their
 dequantized values.
 
-Plain LoRA is merged in blocks from the base model's files, see `merge_plan`. For any other adapter,
-PEFT merges the whole model, which takes four bytes of memory for each parameter.
+Plain LoRA is merged in blocks from the base model's files. For any other adapter, PEFT merges the
+whole model, and the merge first says why and how much memory that takes; see `merge_method`.
 
 A model that is whole already is saved again by Transformers, which gives its tensors the names and
 shapes of the original checkpoints. For some architectures, these differ from those in memory.
@@ -16,7 +16,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,6 @@ from peft.utils.integrations import dequantize_module_weight
 from transformers.utils.hub import cached_files
 
 from fedtrain import compat, export
-from fedtrain.common import installation
 from fedtrain.contract import BASE_FILES, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, base_digest
 from fedtrain.distributed.collective import SingleRank
 from fedtrain.errors import ContractError
@@ -41,6 +40,7 @@ from fedtrain.files import (
     hub_download,
     model_history,
     older_readers,
+    prediction_layers,
 )
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE, MERGEABLE_QUANTIZATIONS
 from fedtrain.files.layout import TensorFileError
@@ -50,7 +50,8 @@ from fedtrain.files.modelfiles import open_model
 from fedtrain.files.tensorfile import read_text
 from fedtrain.hf import base_tokenizer
 from fedtrain.hf.merge_blocks import BlockMerger
-from fedtrain.hf.merge_plan import find_different, plan_merge
+from fedtrain.hf.merge_method import choose_method, read_quantization, read_trained_config
+from fedtrain.hf.merge_plan import MergePlan, find_different
 from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."
@@ -76,21 +77,25 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
         export.export(folder, plain, base=base)
         if CONFIG_FILE in manifest.files:
             config = _read_adapter_config(plain)
-            expected = base_fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE)) or {}
-            # A base model whose revision the training has pinned needs no check of its digest.
-            is_unpinned = base is not None or config.revision is None
-
-            def check_base() -> None:
-                if is_unpinned:
-                    _check_base(config.base_model_name_or_path, manifest)
-
-            if not _merge_files(plain, config, expected, check_base, out, dtype):
-                adapted = _load(plain, config)
-                check_base()
-                _compare_frozen(adapted, expected)
-                _save(_merge_layers(adapted), out, dtype)
             name, revision = config.base_model_name_or_path, config.revision
+            weights = _find_weights(name, revision)
+            method = choose_method(folder, weights)
+            # A base model whose revision the training has pinned needs no check of its digest.
+            is_unpinned = base is not None or revision is None
+            if method.plan is not None and weights is not None:
+                if is_unpinned:
+                    _check_base(name, manifest)
+                _merge_files(plain, weights, method.plan, out, dtype)
+            else:
+                print(method.describe_loading(), file=sys.stderr)
+                adapted = _load(plain, config)
+                if is_unpinned:
+                    _check_base(name, manifest)
+                expected = base_fingerprint.read_from_schema(read_text(folder / SCHEMA_FILE))
+                _compare_frozen(adapted, expected or {})
+                _save(_merge_layers(adapted), out, dtype)
         else:
+            print(choose_method(folder, folder).describe_loading(), file=sys.stderr)
             _save(_load_whole(plain), out, dtype)
         for file in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
             shutil.copyfile(plain / file, out / file)
@@ -135,7 +140,9 @@ def _save(model: Any, out: Path, dtype: str) -> None:
 def _rewrite_config(out: Path) -> None:
     config = out / "config.json"
     texts = older_readers.rewrite_texts({config.name: config.read_text(encoding="utf-8")})
-    config.write_text(texts[config.name], encoding="utf-8")
+    with open_model(out) as files:
+        text = prediction_layers.drop_absent(texts[config.name], files.tensors)
+    config.write_text(text, encoding="utf-8")
 
 
 def _separate_t5_head(model: Any) -> None:
@@ -175,44 +182,23 @@ def _read_adapter_config(adapter: Path) -> Any:
     return config
 
 
-def _merge_files(
-    adapter: Path,
-    config: Any,
-    expected: base_fingerprint.Fingerprint,
-    check_base: Callable[[], None],
-    out: Path,
-    dtype: str,
-) -> bool:
-    """Merge in blocks of rows, or return False if this adapter needs the whole model for that."""
-    files = _find_weights(config.base_model_name_or_path, config.revision)
-    if files is None or not (adapter / BASE_CONFIG_FILE).exists():
-        return False
-    declared = transformers.AutoConfig.from_pretrained(files, trust_remote_code=False)
-    settings, recorded = _read_trained_config(adapter)
-    is_usual = settings.architectures == declared.architectures and not settings.is_encoder_decoder
-    if not is_usual or getattr(declared, "quantization_config", None) is not None:
-        return False
-    quantization = _read_quantization(recorded)
-    if quantization is not None and not quantization.load_in_4bit:
-        return False
+def _merge_files(adapter: Path, files: Path, plan: MergePlan, out: Path, dtype: str) -> None:
+    """Merge the exported `adapter` into the base model's `files`, in blocks of rows."""
+    settings, recorded = read_trained_config(adapter)
     with (
         open_model(files, links=True) as base,
         open_model(adapter / export.ADAPTER_FILE) as factors,
     ):
-        plan = plan_merge(config, factors, base, expected)
-        if plan is None or bool(plan.quantized) != (quantization is not None):
-            return False
-        check_base()
         if different := find_different(base, plan):
             raise _explain_difference(different)
-        merger = BlockMerger(plan, base, factors, quantization, settings.dtype or torch.float32)
+        loaded_as = settings.dtype or torch.float32
+        merger = BlockMerger(plan, base, factors, read_quantization(recorded), loaded_as)
         out.mkdir(parents=True, exist_ok=True)
         # The files appear only once all are whole.
         with tempfile.TemporaryDirectory(prefix=".merging-", dir=out) as name:
             _save_blocks(merger, settings, files, Path(name), dtype)
             for file in Path(name).iterdir():
                 file.replace(out / file.name)
-    return True
 
 
 def _find_weights(name: str, revision: str | None) -> Path | None:
@@ -235,15 +221,6 @@ def _save_blocks(merger: BlockMerger, settings: Any, base: Path, out: Path, dtyp
     _rewrite_config(out)
     if (base / "generation_config.json").is_file():
         shutil.copyfile(base / "generation_config.json", out / "generation_config.json")
-
-
-def _read_trained_config(adapter: Path) -> tuple[Any, dict[str, Any] | None]:
-    """The base model's config as the script changed it, and apart from that its quantization."""
-    # Transformers has its own way to write an infinite number, as Mamba's configs have one.
-    trained, _ = transformers.PreTrainedConfig.get_config_dict(adapter / BASE_CONFIG_FILE)
-    recorded = trained.pop("quantization_config", None)
-    trained.pop("use_cache", None)  # Training turns it off, which makes generating slow.
-    return transformers.CONFIG_MAPPING[trained["model_type"]].from_dict(trained), recorded
 
 
 def _load(adapter: Path, config: Any) -> Any:
@@ -272,8 +249,8 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
         compat.require_version("transformers", "5.24", "merges into MXFP4 weights wrongly")
     quantization = None
     if (adapter / BASE_CONFIG_FILE).exists():
-        settings, recorded = _read_trained_config(adapter)
-        quantization = None if stored else _read_quantization(recorded)
+        settings, recorded = read_trained_config(adapter)
+        quantization = None if stored else read_quantization(recorded)
     kind = _find_class(settings)
     load = partial(
         kind.from_pretrained, name, config=settings, ignore_mismatched_sizes=True, **options
@@ -302,20 +279,6 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
 def _dequantize(model: Any) -> Any:
     """A model from quantized files, in fp32. Other methods than bitsandbytes do it on loading."""
     return (model.dequantize() if getattr(model, "is_quantized", False) else model).float()
-
-
-def _read_quantization(recorded: dict[str, Any] | None) -> Any:
-    """The training's BitsAndBytesConfig, or None. Raises ValueError if it cannot be repeated."""
-    if recorded is None:
-        return None
-    if (method := recorded.get("quant_method")) != "bitsandbytes":
-        raise ValueError(
-            f"the adapter was trained on weights quantized with {method}, which the merge cannot "
-            "reproduce; export the adapter without --merge"
-        )
-    if missing := installation.describe_missing("an adapter for 4-bit weights", "bitsandbytes"):
-        raise ValueError(missing)
-    return transformers.BitsAndBytesConfig.from_dict(recorded)  # type: ignore[no-untyped-call]
 
 
 def _copy_dequantized(quantized: Any, model: Any) -> None:

@@ -1,13 +1,14 @@
 """Decides whether an adapter can be merged straight into its base model's files.
 
-That takes plain LoRA on linear layers, and files that hold each frozen tensor as the model does.
+That takes plain LoRA on linear layers, and files that hold each frozen tensor as the model does,
+except that they may have a tensor for each expert where the model stacks them.
 The adapter's fingerprint of its base model lists those tensors, so no model has to be built.
 """
 
 import dataclasses
 import math
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -28,6 +29,16 @@ _HARMLESS_SETTINGS = {
 """Any other setting of PEFT, now or in future, may change what a layer computes."""
 _WRAPPERS = {"model", "transformer"}
 """The parts of a tensor's name that Transformers adds, drops or moves when it loads a file."""
+_RENAMED = {"block_sparse_moe": "mlp"}
+_EXPERT_LAYERS: dict[str, list[tuple[str, ...]]] = {
+    "gate_up_proj": [("gate_proj", "up_proj"), ("w1", "w3")],
+    "down_proj": [("down_proj",), ("w2",)],
+}
+"""For each stack of experts, what files may call the layers that make up one expert's rows."""
+
+
+class NeedsWholeModel(Exception):
+    """The merge cannot work in blocks. The message says why, as a clause to follow "because"."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,83 +49,111 @@ class MergePlan:
         factors: The names of A and B in the adapter.
         scale: The factor of B·A.
         quantized: The tensors that the training has rounded to 4 bits.
-        sketches: The fingerprint of each frozen tensor.
+        sketches: The fingerprint of each frozen tensor, by its name in the model.
+        sources: For the same names, the equally large tensors of the files that make up each.
     """
 
     factors: Mapping[str, tuple[str, str]]
     scale: float
     quantized: frozenset[str]
     sketches: Mapping[str, Sketch]
+    sources: Mapping[str, list[str]]
 
 
 def plan_merge(
     config: Any, adapter: ModelFiles, base: ModelFiles, fingerprint: Fingerprint
-) -> MergePlan | None:
-    """The plan, or None if the merge needs the whole model. `config` is the adapter's."""
-    if not _is_plain_lora(config) or not fingerprint:
-        return None
-    stored = _find_stored_names(base, fingerprint)
+) -> MergePlan:
+    """The plan for an adapter with the PEFT settings `config`. Raises NeedsWholeModel."""
+    if not fingerprint:
+        raise NeedsWholeModel("the adapter has no fingerprint of its base model")
+    sources = _find_sources(base, fingerprint)
     twins = defaultdict(list)
     for name, sketch in fingerprint.items():
         twins[sketch].append(name)
-    # Of tied tensors, the files need only one.
-    if any(stored.keys().isdisjoint(names) for names in twins.values()):
-        return None
+    for names in twins.values():
+        if sources.keys().isdisjoint(names):  # Of tied tensors, the files need only one.
+            raise NeedsWholeModel(f"the base model's files do not store {names[0]!r} as it is used")
     factors = {}
     for name in adapter.tensors:
         layer = name.removeprefix(_PREFIX).removesuffix(_SUFFIXES[0]).removesuffix(_SUFFIXES[1])
         a, b = (f"{_PREFIX}{layer}{suffix}" for suffix in _SUFFIXES)
         weight = f"{layer}.weight"
-        if weight not in stored or not {a, b} <= adapter.tensors.keys():
-            return None
+        if weight not in sources or not {a, b} <= adapter.tensors.keys():
+            raise NeedsWholeModel(f"{name!r} is not a LoRA factor of a layer in the files")
         shape = fingerprint[weight].shape
         shapes = adapter.tensors[b].shape, adapter.tensors[a].shape
         fits = len(shape) == 2 and shapes == ((shape[0], config.r), (config.r, shape[1]))
         if not fits or len(twins[fingerprint[weight]]) > 1:
-            return None
-        factors[stored[weight]] = a, b
+            raise NeedsWholeModel(f"{layer!r} is not a linear layer with a weight of its own")
+        factors[sources[weight][0]] = a, b
     return MergePlan(
         factors=factors,
         scale=config.lora_alpha / (math.sqrt(config.r) if config.use_rslora else config.r),
-        quantized=frozenset(stored[name] for name in stored if fingerprint[name].quantized),
-        sketches={stored[name]: fingerprint[name] for name in stored},
+        quantized=frozenset(sources[name][0] for name in sources if fingerprint[name].quantized),
+        sketches={name: fingerprint[name] for name in sources},
+        sources=sources,
     )
 
 
 def find_different(base: ModelFiles, plan: MergePlan) -> str | None:
-    """The first tensor of the files that is not the one that the adapter was trained on."""
+    """The first frozen tensor for which the files have other values than the training had."""
     for name, expected in sorted(plan.sketches.items()):
-        positions = choose_positions(expected.shape).tolist()
-        sample = np.concatenate([base.read(name, at, at + 1) for at in positions])
-        if not make_sketch(expected.shape, codecs.to_fp32(sample).astype(float)).matches(expected):
+        sources, values = plan.sources[name], []
+        for position in choose_positions(expected.shape).tolist():
+            index, at = divmod(position, base.tensors[sources[0]].count)
+            values.append(codecs.to_fp32(base.read(sources[index], at, at + 1)))
+        if not make_sketch(expected.shape, np.concatenate(values).astype(float)).matches(expected):
             return name
     return None
 
 
-def _is_plain_lora(config: Any) -> bool:
+def require_plain_lora(config: Any) -> None:
+    """Raise NeedsWholeModel unless the adapter only adds B·A to the weights of its layers."""
     if type(config) is not peft.LoraConfig:
-        return False
+        raise NeedsWholeModel(f"the adapter is of type {config.peft_type.value}")
     own, usual = dataclasses.asdict(config), dataclasses.asdict(peft.LoraConfig())
     # Some ways to initialize an adapter, such as PiSSA, also change the base model.
-    has_usual_start = config.init_lora_weights in (True, False, "gaussian")
-    others = own.keys() - _HARMLESS_SETTINGS
-    return has_usual_start and all((own[key] or None) == (usual[key] or None) for key in others)
+    if config.init_lora_weights not in (True, False, "gaussian"):
+        raise NeedsWholeModel(f"the adapter was initialized with {config.init_lora_weights}")
+    for key in sorted(own.keys() - _HARMLESS_SETTINGS):
+        if (own[key] or None) != (usual[key] or None):
+            raise NeedsWholeModel(f"the adapter sets {key}")
 
 
-def _find_stored_names(base: ModelFiles, fingerprint: Fingerprint) -> dict[str, str]:
-    """For the model's tensors that the files have in the same shape, their names there."""
+def _find_sources(base: ModelFiles, fingerprint: Fingerprint) -> dict[str, list[str]]:
+    """For the model's tensors that the files have, the names of their pieces there, in order."""
     by_parts = defaultdict(list)
     for name in base.tensors:
         by_parts[_list_parts(name)].append(name)
+
+    def find(name: str, shape: tuple[int, ...]) -> str | None:
+        candidates = [name] if name in base.tensors else by_parts[_list_parts(name)]
+        if len(candidates) != 1:
+            return None
+        info = base.tensors[candidates[0]]
+        return info.name if info.dtype in FLOATS and info.shape == shape else None
+
     found = {}
     for name, sketch in fingerprint.items():
-        candidates = [name] if name in base.tensors else by_parts[_list_parts(name)]
-        if len(candidates) == 1:
-            info = base.tensors[candidates[0]]
-            if info.dtype in FLOATS and info.shape == sketch.shape:
-                found[name] = info.name
+        for pieces, shape in _list_layouts(name, sketch):
+            stored = list(filter(None, (find(piece, shape) for piece in pieces)))
+            if len(stored) == len(pieces):
+                found[name] = stored
+                break
     return found
 
 
+def _list_layouts(name: str, sketch: Sketch) -> Iterator[tuple[list[str], tuple[int, ...]]]:
+    """The ways in which files may store a tensor: the names of its pieces, and their shape."""
+    yield [name], sketch.shape
+    if len(sketch.shape) != 3 or sketch.quantized:
+        return
+    owner, _, stack = name.rpartition(".")
+    experts, rows, columns = sketch.shape
+    for layers in _EXPERT_LAYERS.get(stack, []):
+        pieces = [f"{owner}.{at}.{layer}.weight" for at in range(experts) for layer in layers]
+        yield pieces, (rows // len(layers), columns)
+
+
 def _list_parts(name: str) -> tuple[str, ...]:
-    return tuple(part for part in name.split(".") if part not in _WRAPPERS)
+    return tuple(_RENAMED.get(part, part) for part in name.split(".") if part not in _WRAPPERS)
