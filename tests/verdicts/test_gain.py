@@ -3,10 +3,12 @@
 import numpy as np
 import pytest
 
+from fedoperator.api.baseline_status import Baselines, ParticipantScores
 from fedoperator.verdicts import gain, gain_text, main_metric
 from fedoperator.verdicts.gain import Verdict
 from fedoperator.verdicts.interval import compute_interval
 from fedoperator.verdicts.measured import Measured, count_records
+from tests.support.rounds.simulator import a_cluster
 
 TRIALS = 1000
 
@@ -191,3 +193,13 @@ def test_all_together_do_not_gain_by_leaving_out_a_participant_that_fell(others:
     found = gain.judge_all(rows | {"a": fallen}, None)
     assert found.participants["a"].verdict is Verdict.WORSE_THAN_BEFORE
     assert found.overall is None
+
+
+@pytest.mark.parametrize(("margin", "is_score"), [(0.0, False), (-0.2, True)])
+def test_a_dpo_model_that_ties_with_its_reference_has_no_accuracy(margin, is_score) -> None:
+    initial = {"rewards/accuracies": 0.0, "rewards/margins": margin}
+    models = {"initial": initial, "together": {"rewards/accuracies": 0.5, "rewards/margins": 0.1}}
+    baselines = Baselines(participants=[ParticipantScores(name="a", **models)])
+    training = a_cluster().training
+    training = training.replace(status=training.status.replace(baselines=baselines))
+    assert ("rewards/accuracies" in gain.list_measured(training)["a"].initial) == is_score
