@@ -200,3 +200,11 @@ def test_an_import_takes_the_files_beside_the_checkpoint(tmp_path):
 def test_the_export_needs_no_torch(tmp_path):
     code = "import sys, fedtrain.export; sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], timeout=60).returncode == 0
+
+
+def test_a_whole_model_does_not_announce_prediction_layers_that_it_lacks(a_training, tmp_path):
+    config = json.dumps({"text_config": {"mtp_num_hidden_layers": 1}})
+    folder = a_training().begin({"w": np.ones(3, np.float32)}, files={"config.json": config})
+    export.export(folder, tmp_path / "out")
+    exported = json.loads((tmp_path / "out/config.json").read_text())
+    assert exported["text_config"] == {"mtp_num_hidden_layers": 0}
