@@ -367,6 +367,7 @@ def _isolate_evaluation(trainer: Trainer, evaluate: Evaluate) -> Evaluate:
 
     def evaluate_as_new(model: Any) -> Mapping[str, Any]:
         trainer.args.seed, trainer.args.data_seed = seeds
+        _forget_rollouts(trainer)
         if is_private:  # `rounds` has removed the autocast that Accelerate adds only once
             compat.PREPARED_MODELS.get(trainer.accelerator).clear()
         return evaluate(model)
@@ -454,7 +455,19 @@ def _begin_round(trainer: Trainer, rnd: Round, arguments: RoundArguments) -> Non
     trainer.args.seed = trainer.args.data_seed = rnd.seed
     if rnd.unit == "Tokens" and trainer.args.include_num_input_tokens_seen == "no":
         trainer.args.include_num_input_tokens_seen = "non_padding"
+    _forget_rollouts(trainer)
     arguments.adjust(rnd)
+
+
+def _forget_rollouts(trainer: Trainer) -> None:
+    """Make a trainer that samples answers, such as GRPO's, sample again from the loaded model."""
+    if compat.ROLLOUTS.find(trainer) is not None:
+        compat.ROLLOUTS.set(trainer, None)
+        if compat.ROLLOUT_STEP.find(trainer) is not None:
+            compat.ROLLOUT_STEP.set(trainer, 0)
+    # TRL sends vLLM the weights only if the step has changed, which loading a model does not do.
+    if compat.VLLM_WEIGHTS_STEP.find(trainer) is not None:
+        compat.VLLM_WEIGHTS_STEP.set(trainer, -1)
 
 
 def _warn_of_partial_epoch(trainer: Trainer, steps: int) -> None:
