@@ -10,8 +10,12 @@ import torch
 import trl
 
 from fedtrain import hf
-from fedtrain.contract import BASE_ENV, DATA_ENV, ModelRef
+from fedtrain.contract import BASE_ENV, DATA_ENV, OUTCOME_ENV, ModelRef
+from fedtrain.hf.merge import merge
+from fedtrain.supervisor import task_warnings
 from tests.support.docs import ROOT, blocks
+from tests.support.models import checkpoints
+from tests.support.participant.exchange import Exchange, Federation
 from tests.support.recipes.sft import a_model, a_tokenizer
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore")]  # of TRL and PEFT
@@ -59,8 +63,15 @@ def train(federation, tmp_path, capsys):
 
 @pytest.mark.parametrize("is_tuned", [False, True])
 @pytest.mark.parametrize("kind", ["whole", "peft_config", "PeftModel"])
-def test_only_an_initial_model_that_is_not_the_reference_gets_a_warning(train, kind, is_tuned):
+def test_only_an_initial_model_that_is_not_the_reference_gets_a_warning(
+    train, kind, is_tuned, tmp_path, monkeypatch
+):
+    monkeypatch.setenv(OUTCOME_ENV, prefix := str(tmp_path / "outcome"))
     log = train(kind, is_tuned=is_tuned)
+    assert task_warnings.collect({}, prefix) == (
+        {"warning": "ReferenceDiffers"} if is_tuned else {}
+    )
+    assert task_warnings.collect({}, prefix) == {}, "a resident pod's next round repeats nothing"
     assert (DIFFERS in log, "sync_ref_model" in log) == (is_tuned, False)
 
 
@@ -69,27 +80,58 @@ def test_a_later_round_only_warns_of_a_moving_reference(train):
     assert (DIFFERS in log, "sync_ref_model" in log) == (False, True)
 
 
-def test_the_script_in_the_guide_learns_the_preference(federation, tmp_path, monkeypatch, capsys):
-    script = dict(blocks(ROOT / "docs/how-to/trainer.md", "python"))["dpo.py"]
+@pytest.fixture
+def follow_guide(tmp_path, monkeypatch):
+    """Run a script of the guide for a round; return the metrics before and after, and the model."""
+    scripts = dict(blocks(ROOT / "docs/how-to/trainer.md", "python"))
+    monkeypatch.setattr(datasets.config, "HF_DATASETS_CACHE", tmp_path / "cache")
+    monkeypatch.setenv(DATA_ENV, str(tmp_path))
+    monkeypatch.setenv(BASE_ENV, str(tmp_path / "base"))
     for part in (a_model(), a_tokenizer()):
         part.save_pretrained(tmp_path / "base")
-    for name in ("train.jsonl", "test.jsonl"):
-        (tmp_path / name).write_text("\n".join(map(json.dumps, PAIRS)))
-    monkeypatch.setenv(BASE_ENV, str(tmp_path / "base"))
-    monkeypatch.setenv(DATA_ENV, str(tmp_path))
-    monkeypatch.setattr(datasets.config, "HF_DATASETS_CACHE", tmp_path / "cache")
+    train_each_round, trainers = hf.train_each_round, []
+    monkeypatch.setattr(hf, "train_each_round", lambda t: train_each_round(t) or trainers.append(t))
 
-    def run(task):
-        federation.perform(task)
-        exec(script.replace("/tmp/dpo", str(tmp_path / "dpo")), names := {})
-        return names["trainer"]
+    def follow(name, records):
+        script = f"{scripts['beginning']}\n{scripts[name]}"
+        for file in ("train.jsonl", "test.jsonl"):
+            (tmp_path / file).write_text("\n".join(map(json.dumps, records)))
+        exchange = Exchange(tmp_path / name)
+        federation = Federation(exchange, tmp_path / name, monkeypatch)
 
-    exchange = federation.exchange
-    run(task := exchange.init())
-    manifest = json.loads((exchange.root / task.output / "manifest.json").read_text())
-    exchange.model = ModelRef(path=task.output, digest=manifest["digest"])
-    scores = run(task := exchange.train()).evaluate()
-    assert exchange.receipt(task).samples == len(PAIRS)
-    assert scores["eval_rewards/accuracies"] == 1
-    assert scores["eval_loss"] < math.log(2)  # that of the reference model
+        def run(task):
+            federation.perform(task)
+            exec(script.replace("/tmp/trl", str(tmp_path / "trl")), {})
+            return task
+
+        task = run(exchange.init())
+        manifest = json.loads((exchange.root / task.output / "manifest.json").read_text())
+        exchange.model = ModelRef(path=task.output, digest=manifest["digest"])
+        before = exchange.receipt(run(exchange.evaluate())).metrics
+        assert exchange.receipt(run(exchange.train())).samples == len(records)
+        return before, hf.measured(trainers[-1]), trainers[-1].model
+
+    return follow
+
+
+def test_the_guide_s_dpo_after_sft_has_the_merged_model_as_its_reference(
+    follow_guide, a_training, tmp_path, monkeypatch, capsys
+):
+    before, after, model = follow_guide("sft.py", [{"prompt": "w5 ", "completion": "w9 "}] * 2)
+    assert after["loss"] < before["loss"]
+    folder = checkpoints.train(a_training(), model, tmp_path, a_tokenizer())
+    merged = merge(folder, tmp_path / "merged", base=str(tmp_path / "base"))
+    monkeypatch.setenv(BASE_ENV, str(merged))
+    before, after, _ = follow_guide("dpo.py", PAIRS)
+    assert before["loss"] == pytest.approx(math.log(2))  # that of the reference model
+    assert before["rewards/accuracies"] == before["rewards/margins"] == 0
+    assert after["loss"] < before["loss"]
+    assert after["rewards/accuracies"] == 1
     assert DIFFERS not in capsys.readouterr().err
+
+
+def test_the_guide_s_grpo_trains_on_its_reward(follow_guide):
+    before, _, model = follow_guide("grpo.py", [{"prompt": "w5 ", "answer": "w7"}] * 2)
+    assert 0 < before["reward"] < 1
+    # B starts at zero, and moves only if the rewards within a group differ.
+    assert all(weight.any() for name, weight in model.named_parameters() if "lora_B" in name)

@@ -89,3 +89,17 @@ def test_the_estimated_rounding_error_is_that_of_real_integers():
     changes = {"strategy": {"normBound": bound}, "selection": {"fraction": count / parties}}
     cluster = open_mean(a_cluster(**sealed(parties, **changes)).in_round(1), elements=elements)
     assert cluster.round(1).status.measured.rounding_error == pytest.approx(error, rel=0.02)
+
+
+@pytest.mark.parametrize("warning", ["ReferenceDiffers", "a patient's name", ["ReferenceDiffers"]])
+def test_only_the_fixed_reason_of_a_wrong_reference_is_passed_on(warning):
+    cluster = a_cluster().in_round(1)
+    for task in cluster.active_tasks():
+        cluster.succeed(task, warning=warning)
+    cluster.settle().succeed_all().settle()
+    expected = ["ReferenceDiffers"] if warning == "ReferenceDiffers" else []
+    assert warnings_of(cluster) == expected
+    status = cluster.round(1).status
+    assert {(p.state, p.reason) for p in status.participants} == {("Accepted", "".join(expected))}
+    lines = describe.summarize(cluster.training, list(cluster.rounds.values()), "", "", False)
+    assert sum("reference model" in line for line in lines) == len(expected)

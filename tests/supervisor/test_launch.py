@@ -401,3 +401,14 @@ def _python(code: str) -> str:
 
 def test_exit_codes_are_those_of_the_job_s_failure_policy() -> None:
     assert [int(code) for code in Exit] == [0, 64, 65, 66, 74, 75]
+
+
+def test_a_warning_is_in_the_termination_message_but_not_in_the_receipt(
+    exchange: Any, numpy_script: str
+) -> None:
+    exchange.publish_initial(numpy_script)
+    mark = "from fedtrain.supervisor import task_warnings\n"
+    mark += "task_warnings.leave('ReferenceDiffers')\n"
+    ended = exchange.run(mark + numpy_script, task := exchange.train())
+    assert ended.message.result["warning"] == "ReferenceDiffers"
+    assert "Reference" not in (exchange.root / task.output / "receipt.json").read_text()

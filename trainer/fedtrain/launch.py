@@ -51,7 +51,7 @@ from fedtrain.contract import (
 from fedtrain.errors import ContractError, FedtrainError, TryAgain
 from fedtrain.files import hub_download, publication
 from fedtrain.log import log
-from fedtrain.supervisor import local_only, roster_report, trial_notes
+from fedtrain.supervisor import local_only, roster_report, task_warnings, trial_notes
 from fedtrain.supervisor.hang_detection import HangWatchdog
 from fedtrain.supervisor.outcome import (
     CommandResult,
@@ -172,7 +172,8 @@ def _run(
             # container would find the receipt and exit with 0.
             if code != 0:
                 log(f"the command exited with {code} after publishing its result")
-            return Verdict(exit=Exit.OK, message=result)
+            reported = task_warnings.collect(result.result, process.prefix)
+            return Verdict(exit=Exit.OK, message=replace(result, result=reported))
         if watch.verdict is not None:
             return watch.verdict
         verdict = decide_verdict(

@@ -18,7 +18,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import size_limit
 from fedoperator.rounds.observed import Problem
 from fedtrain import contract
-from fedtrain.contract import Role
+from fedtrain.contract import RESULT_WARNINGS, WARNING_KEY, Role
 
 A = TypeVar("A", bound=TaskStatus)
 _DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}([+]\1:[0-9a-f]{64})?")
@@ -35,6 +35,7 @@ def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = No
         task = task.replace(labels=result["labels"])
     return task.with_state(
         "Reported",
+        _parse_warning(result.get(WARNING_KEY)) or "",
         samples=parse_count(result.get("samples")),
         seconds=parse_number(result.get("seconds")) if budget is None else None,
         digest=parse_digest(result.get("digest")),
@@ -63,9 +64,15 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
         "colluders": parse_count,
         contract.WITHOUT_NOISE_KEY: _parse_flag,
     }
+    if role is Role.TRAIN:
+        readers = {**readers, WARNING_KEY: _parse_warning}
     if role is Role.SCORE:
         readers = {**readers, "labels": str}
     return {name: read(result[name]) for name, read in readers.items() if name in result}
+
+
+def _parse_warning(value: object) -> str | None:
+    return str(value) if value in RESULT_WARNINGS else None
 
 
 def _parse_flag(value: object) -> bool | None:

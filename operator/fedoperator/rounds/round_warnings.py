@@ -4,10 +4,17 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from fedoperator.api.round import AggregationStats, FederatedRound, RoundStatus
+from fedtrain.contract import REFERENCE_DIFFERS
 
 _MAX_NAMES = 5  # maximum number of participants that a warning names
 
 _TRAINING_HINT = "train the same module, or modify the same arrays, that you passed to rounds(...)"
+
+_WRONG_REFERENCE = (
+    "the trainer's reference model is not the initial model, so the loss is relative to a model "
+    "without the earlier training; unless you intend that, run `fedtrain export --merge` on that "
+    "training, and use the result as spec.model.base instead of spec.model.from"
+)
 
 _TIGHT = 0.5
 """Share of normBound from which the norm of a sealed mean suggests clipped updates. The mean of n
@@ -28,6 +35,8 @@ def find_newest(rounds: Sequence[FederatedRound]) -> FederatedRound | None:
 def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
     """(reason, message) of each anomaly in a published round."""
     accepted = [p for p in status.participants if p.state == "Accepted"]
+    if any(p.reason == REFERENCE_DIFFERS for p in accepted):
+        yield REFERENCE_DIFFERS, _WRONG_REFERENCE
     norms = status.measured.norms if status.measured is not None else None
     if accepted and norms is not None and norms.most == 0:
         yield "NothingTrained", f"no participant has changed the model; {_TRAINING_HINT}"

@@ -27,6 +27,7 @@ from fedtrain.contract.paths import *
 from fedtrain.contract.progress import *
 from fedtrain.contract.recipes import *
 from fedtrain.contract.record_counts import *
+from fedtrain.contract.result_warnings import *
 from fedtrain.contract.results import *
 from fedtrain.contract.roles import *
 from fedtrain.contract.sealing_trust import *

@@ -6,10 +6,12 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from fedtrain.contract import REFERENCE_DIFFERS
 from fedtrain.files.base_fingerprint import choose_positions
 from fedtrain.log import log
 from fedtrain.models.sharding import is_sharded
 from fedtrain.participant.round import Round
+from fedtrain.supervisor import task_warnings
 
 _MOVES = (
     "warning: with sync_ref_model=True, each participant moves a reference model of its own, which "
@@ -38,6 +40,8 @@ def watch_reference(trainer: Any, iterator: Iterator[Round]) -> Iterator[Round]:
             initial = _sample_trained(trainer.model)
             names = [n for n in initial if n in reference and _differ(initial[n], reference[n])]
             warnings += map(_DIFFERS.format, names[:1])
+            if names and trainer.is_world_process_zero():
+                task_warnings.leave(REFERENCE_DIFFERS)
         if trainer.is_world_process_zero():
             for warning in warnings:
                 log(warning)

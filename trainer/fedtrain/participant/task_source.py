@@ -4,10 +4,10 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from fedtrain.contract import LogMark, ParticipantTask, Role, parse_result, task_id
+from fedtrain.contract import OUTCOME_ENV, LogMark, ParticipantTask, Role, parse_result, task_id
 from fedtrain.distributed.collective import Ranks
 from fedtrain.hub import resident_client
-from fedtrain.supervisor import outcome, roster_report
+from fedtrain.supervisor import outcome, roster_report, task_warnings
 
 
 class TaskSource:
@@ -47,6 +47,7 @@ class TaskSource:
         outcome.mark_published()
         if self._hub is not None and self._ranks.rank == 0:
             result = parse_result(task.role, receipt, self.root / task.output)
+            result = task_warnings.collect(result, os.environ.get(OUTCOME_ENV))
             self._hub.report_done(task, roster_report.add_terms(task.role, result))
 
     def _next_task(self) -> ParticipantTask | None:

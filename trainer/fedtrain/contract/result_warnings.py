@@ -1,0 +1,12 @@
+"""The warnings that a hosted pod may add to the result of a round that it has trained.
+
+Each is a fixed reason, which the operator puts into words, so no text of a script leaves its pod.
+They are not in the receipt, which is all that a site sends.
+"""
+
+WARNING_KEY = "warning"
+
+REFERENCE_DIFFERS = "ReferenceDiffers"
+"""The reference model of a trainer such as DPO's is not the training's initial model."""
+
+RESULT_WARNINGS = (REFERENCE_DIFFERS,)
