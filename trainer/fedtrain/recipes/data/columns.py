@@ -79,6 +79,11 @@ class Columns:
     def name(self, role: str) -> str:
         return self._mapping.get(role, role)
 
+    def list_unread(self, roles: Collection[str], names: Sequence[str]) -> list[str]:
+        """The normal forms of those `names` of a record's columns that have none of its `roles`."""
+        read = {normalize_name(self.name(role)) for role in roles}
+        return [name for name in map(normalize_name, names) if name not in read]
+
     def describe_role(self, role: str) -> str:
         """Return `ROLE=NAME`, or only the role for a column that has its name."""
         if role in self.context_roles:

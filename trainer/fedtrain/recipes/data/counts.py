@@ -127,6 +127,14 @@ class Counts:
                 f"skipped, as is {self.list_causes(self.unwritable)[0]}",
             )
 
+    def list_warnings(self, limit: int) -> list[str]:
+        """The most frequent remarks, and the number of the others."""
+        lines = self.list_causes(self.remarks)
+        if len(lines) <= limit:
+            return lines
+        rest = f"{WARNING}and at least {len(lines) - limit} more warnings like these"
+        return [*lines[:limit], rest]
+
     def list_causes(self, kinds: Counter[str]) -> list[str]:
         return [
             self.first[kind] + (f" (and {count - 1} more like it)" if count > 1 else "")

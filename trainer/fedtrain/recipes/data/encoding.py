@@ -42,7 +42,8 @@ class Encoded:
         extra: Numbers for the recipe's own evaluation, which the model does not get.
         remarks: What the log should count, each completing "the record ..." without quoting it.
         test_remarks: More of them, which count only for a test record.
-        owner_remarks: More of them, which may quote the record, and so reach only its owner.
+        owner_remarks: More of them, which may quote the record, and so reach only its owner. They
+            name what is ignored, and the log counts the records that have any.
     """
 
     rows: Sequence[Row]
@@ -98,6 +99,12 @@ class Encoder(ABC):
     @abstractmethod
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
         """Encode the values that `columns` picked. Raises UnusableRecord."""
+
+    def encode_record(
+        self, values: Mapping[str, object], columns: Columns, unread: Sequence[str]
+    ) -> Encoded:
+        """Like `encode`, for a record that also has the columns of `Columns.list_unread`."""
+        return self.encode(values, columns)
 
     def find_label(self, word: str) -> int | None:
         """The position in `label_names` of the label that a word in a file stands for, if any."""

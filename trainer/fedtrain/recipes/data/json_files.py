@@ -33,7 +33,7 @@ SPLIT_OR_LIST = "split it, or if it holds many records, save those as one JSON l
 AMBIGUOUS = UnusableRecord("appears twice in the record")
 BETWEEN_MEMBERS = re.compile(r"[\s:,]*")
 ANSWER_ROLES = ("completion", "output")
-EXACT_ROLES = (*ANSWER_ROLES, "prompt", "messages", "conversations", "tools")
+EXACT_ROLES = (*ANSWER_ROLES, "prompt", "messages", "conversations", "tools", "functions")
 """The roles whose values may have JSON that the model reads, such as the arguments of a call."""
 
 

@@ -57,6 +57,10 @@ class DataOptions:
         return self.reading < 3
 
     @property
+    def began_before_0_6(self) -> bool:
+        return self.reading < 4
+
+    @property
     def counts_without_ids(self) -> bool:
         """Whether a record or document without an id counts as a person."""
         return self.one_record_per_patient and "patient" not in self.columns

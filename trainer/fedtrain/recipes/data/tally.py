@@ -78,8 +78,7 @@ class Report:
         """
         options, total, counts = self._options, self.total, self.total.counts
         losses = list(self._find_losses())
-        quoting = total.quoting.list_causes(total.quoting.remarks)
-        quotes = [*total.label_quotes, *quoting[:MAX_NOTES]]
+        quotes = [*total.label_quotes, *total.quoting.list_warnings(MAX_NOTES)]
         unknown = describe_unknown(self._source, total.unknown_tokens, total.tokens, self._encoder)
         lines = [*counts.describe(options.max_length), *self._columns.describe()]
         lines += [*total.label_lines[:1], *unknown, *total.label_lines[1:]]

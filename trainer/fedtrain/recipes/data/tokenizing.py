@@ -34,6 +34,7 @@ from fedtrain.recipes.data.values import join_context, read_text
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
 HOLD_OUT = "recipe.data.holdOut"
+_HAS_UNREAD = "warning: has keys or columns that are ignored; data.log names them"
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +112,8 @@ class TokenizePass:
                 (note_held if found.is_held_out else note_kept)(found.record.key)
                 contents.add(found.record, record.location)
                 _count(tally, found, record.location, is_test=source == TEST_FILES)
+                if found.record.owner_remarks and not self._options.for_owner:
+                    tally.counts.remark(record.location, [_HAS_UNREAD])
         tally.shapes = report.shapes
         tally.tokens, tally.unknown_tokens = contents.tokens, contents.unknown
         lost = contents.list_lost(unknown.guess_meanings(self._encoder.label_names))
@@ -152,16 +155,20 @@ class TokenizePass:
         if isinstance(values, UnusableRecord):
             return values
         if self._options.private:
-            return try_record(self._encode, values, record.document)
+            return try_record(self._encode, values, record.names, record.document)
         try:
-            return self._encode(values, record.document)
+            return self._encode(values, record.names, record.document)
         except DamagedRecord as problem:
             raise DataError(problem.reason, f"{record.location}: {problem}") from None
         except UnusableRecord as problem:
             return problem
 
-    def _encode(self, values: Mapping[str, object], document: Document | None) -> _Encoded:
-        record = self._encoder.encode(join_context(values, self.columns), self.columns)
+    def _encode(
+        self, values: Mapping[str, object], names: Sequence[str], document: Document | None
+    ) -> _Encoded:
+        columns = self.columns
+        unread = columns.list_unread(values, names)
+        record = self._encoder.encode_record(join_context(values, columns), columns, unread)
         person, share = self._read_person(values), self._options.hold_out
         key = record.key if document is None else document.digest
         return _Encoded(record, person, bool(share) and is_held_out(key, person, share))

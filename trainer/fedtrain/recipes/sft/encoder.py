@@ -8,19 +8,20 @@ from dataclasses import replace
 from fedtrain.contract import READING
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
-from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context, quote_name
+from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
 from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.encoding import Tokenizer, find_unknown_token
 from fedtrain.recipes.data.exports import warn_of_old_reading
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
 from fedtrain.recipes.sft.examples import Example, add_system_prompt, build_example
 from fedtrain.recipes.sft.formats import flatten_record
-from fedtrain.recipes.sft.messages import Turn
+from fedtrain.recipes.sft.messages import Turn, forget_ignored
 from fedtrain.recipes.sft.pairs import PairTokenizer
 from fedtrain.recipes.sft.questions import Question, extract_prompt, find_question, pack_extra
 from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.shortening import shorten_prompts
 from fedtrain.recipes.sft.tokens import ChatTokenizer
+from fedtrain.recipes.sft.unread import check_placeholders, warn_of_missing_tools, warn_of_unread
 
 
 class ExampleEncoder(Encoder):
@@ -36,8 +37,8 @@ class ExampleEncoder(Encoder):
 
     # Published data sets often have a column `text` or `prompt` beside the ones that matter.
     shapes: Sequence[Shape] = (
-        (("messages",), ("system", "tools")),
-        (("conversations",), ("system", "tools")),
+        (("messages",), ("system", "tools", "functions")),
+        (("conversations",), ("system", "tools", "functions")),
         (("prompt", "completion"), ("system", "tools")),
         (("instruction", "output"), ("input", "system", "history")),
         (("text",), ()),
@@ -61,6 +62,11 @@ class ExampleEncoder(Encoder):
         self._pairs = PairTokenizer(tokenizer, options) if separate_answers else None
         self._chat = self._pairs or ChatTokenizer(tokenizer, options, stops)
         self.has_long_texts = not options.began_before_0_5
+        if options.began_before_0_6:
+            self.shapes = [
+                (needed, [role for role in optional if role != "functions"])
+                for needed, optional in self.shapes
+            ]
         if separate_answers:
             self.shapes = [shape for shape in self.shapes if "text" not in shape[0]]
 
@@ -96,17 +102,30 @@ class ExampleEncoder(Encoder):
         return ""
 
     def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        example = build_example(values, columns, self._options)
+        return self.encode_record(values, columns, ())
+
+    def encode_record(
+        self, values: Mapping[str, object], columns: Columns, unread: Sequence[str]
+    ) -> Encoded:
+        options = self._options
+        example = read_example(values, columns, unread, options)
         if isinstance(example, str):
-            return self._encode_text(example)
-        encoded = self.encode_conversation(example)
-        if not self._options.began_before_0_5:
-            return encoded
-        now = try_record(build_example, values, columns, replace(self._options, reading=READING))
-        if isinstance(now, tuple):
-            now = tuple(replace(turn, ignored=()) for turn in now)
-        remarks = warn_of_old_reading(example, now, "not learn its marked answers", "0.5.0")
-        return replace(encoded, remarks=[*encoded.remarks, *remarks])
+            encoded = self._encode_text(example)
+        else:
+            encoded = self.encode_conversation(example)
+        remarks = [*encoded.remarks, *warn_of_missing_tools(example)]
+        if options.began_before_0_6:
+            today = replace(options, reading=READING)
+            now = try_record(read_example, values, columns, unread, today)
+            remarks += self._compare_readings(example, now)
+            example = example if isinstance(now, UnusableRecord) else now
+        return replace(encoded, remarks=remarks, owner_remarks=warn_of_unread(example, unread))
+
+    def _compare_readings(self, before: Example, now: Example | UnusableRecord) -> Sequence[str]:
+        both = [forget_ignored(one) if isinstance(one, tuple) else one for one in (before, now)]
+        if self._options.began_before_0_5:
+            return warn_of_old_reading(both[0], both[1], "not learn its marked answers", "0.5.0")
+        return warn_of_old_reading(both[0], both[1], "read other calls or another prompt", "0.6.0")
 
     def _encode_text(self, text: str) -> Encoded:
         rows, was_cut = self._chat.encode(text)
@@ -150,7 +169,6 @@ class ExampleEncoder(Encoder):
             extra=pack_extra(question, was_cut=was_cut and not is_whole),
             remarks=remarks,
             test_remarks=self._check_length(question.expected) if question else (),
-            owner_remarks=warn_of_ignored_keys(turns),
         )
 
     @functools.cached_property
@@ -206,6 +224,16 @@ class ExampleEncoder(Encoder):
         return [f"has an answer longer than maxNewTokens {limit}, which limits its scores"]
 
 
+def read_example(
+    values: Mapping[str, object], columns: Columns, unread: Sequence[str], options: DataOptions
+) -> Example:
+    """`build_example` for a record that also has the `unread` columns. Raises UnusableRecord."""
+    example = build_example(values, columns, options)
+    if not options.began_before_0_6:
+        check_placeholders(example, unread)
+    return example
+
+
 def advise_columns(
     options: DataOptions, used: Sequence[str], unused: Sequence[str]
 ) -> Iterator[str]:
@@ -230,23 +258,11 @@ def advise_columns(
         )
     if not {"messages", "conversations"} & set(used):
         yield from advise_context(unused)
-
-    for name, others in (("history", "instruction and output"), ("tools", "messages")):
-        if name in unused and "text" not in used:
-            yield (
-                f"warning: the model does not see column {name}, which is read only beside "
-                f"{others}, and only if you name no columns"
-            )
-
-
-def warn_of_ignored_keys(turns: Sequence[Turn]) -> list[str]:
-    """For `Encoded.owner_remarks`, because such a key may mark an answer as bad."""
-    keys = dict.fromkeys(key for turn in turns for key in turn.ignored)
-    return [
-        f"warning: has a message with the key {quote_name(key[:60])}, which is ignored; to keep "
-        "an answer from being learned, give it weight 0"
-        for key in keys
-    ]
+    if "history" in unused and "text" not in used:
+        yield (
+            "warning: the model does not see column history, which is read only beside "
+            "instruction and output, and only if you name no columns"
+        )
 
 
 def _list_content(turn: Turn) -> list[str]:

@@ -14,7 +14,15 @@ from fedtrain.recipes.data.record_types import (
 )
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.sft.formats import WrongFormat
-from fedtrain.recipes.sft.messages import Turn, is_empty, is_speaker, read_tools, read_turns
+from fedtrain.recipes.sft.messages import (
+    Turn,
+    add_ignored,
+    forget_ignored,
+    is_empty,
+    is_speaker,
+    read_tools,
+    read_turns,
+)
 
 Example = str | tuple[Turn, ...]  # a text, which is learned whole, or a conversation
 
@@ -53,17 +61,14 @@ def read_conversation(
             return []
         if speaker and not _is_list(values[role]):
             return [Turn(speaker, text(role), speaker == "assistant")]
-        return read_turns(values[role], f"column {columns.name(role)}", old=old)
+        return read_turns(values[role], f"column {columns.name(role)}", options.reading)
 
     for role in ("tools", "history") if old else ():
         if not is_empty(values.get(role)):
             raise UnusableRecord(f"column {role} needs a training that began with 0.5.0 or later")
     if "prompt" in values:
         asked = [replace(turn, learned=False) for turn in turns("prompt", "user")]
-        answered = turns("completion", "assistant")
-        # Some preference data repeats the prompt at the start of each answer.
-        is_repeated = not old and answered[: len(asked)] == asked
-        conversation = answered if is_repeated else asked + answered
+        conversation = _join_turns(asked, turns("completion", "assistant"), options)
     elif "instruction" in values:
         further = text("input", required=False)
         parts = filter(None, [text("instruction", required=old or not further), further])
@@ -72,8 +77,11 @@ def read_conversation(
             conversation.append(Turn("assistant", text("output"), learned=True))
     else:
         conversation = turns("messages" if "messages" in values else "conversations")
-    whole = add_system_prompt(tuple(conversation), text("system", required=False))
-    tools = read_tools(values.get("tools"), "column tools")
+    system = text("system", required=False)
+    whole = add_system_prompt(tuple(conversation), system)
+    if system and whole and whole[0].content != system:  # The conversation has its own.
+        whole = tuple(add_ignored(whole, ["system"]))
+    tools = read_tools(values)
     return tuple(replace(turn, tools=tools) for turn in whole) if tools else whole
 
 
@@ -82,6 +90,16 @@ def add_system_prompt(turns: tuple[Turn, ...], prompt: str | None) -> tuple[Turn
     if not prompt or not turns or turns[0].role == "system":
         return turns
     return (Turn("system", prompt, tools=turns[0].tools), *turns)
+
+
+def _join_turns(asked: list[Turn], answered: list[Turn], options: DataOptions) -> list[Turn]:
+    """Some preference data repeats the prompt at the start of each answer."""
+    start = answered[: len(asked)]
+    if options.began_before_0_6:
+        return answered if start == asked and not options.began_before_0_5 else asked + answered
+    if forget_ignored(start) == forget_ignored(asked):
+        return add_ignored(answered, (key for turn in asked for key in turn.ignored))
+    return asked + answered
 
 
 def _read_history(value: object) -> list[Turn]:

@@ -2,10 +2,11 @@
 
 import functools
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from fedtrain.contract import READING
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.json_files import JsonValue, parse_json
 from fedtrain.recipes.data.record_types import UnusableRecord
@@ -34,13 +35,11 @@ _CALLS = ("tool calls", "function call")
 _WEIGHTS = ("weight", "loss weight")
 _LEARNED_IF_TRUE = (*_WEIGHTS, "loss", "train", "training")
 _TRUE, _FALSE = ("true", "1", "1.0"), ("false", "0", "0.0")
-_PART_KEYS = {"type", "text", "value"}
-_KNOWN_KEYS = {
-    *("role", "from", "content", "value", "name", "id", "tool call id", "masked", "eot"),
-    *_REASONING,
-    *_CALLS,
-    *_LEARNED_IF_TRUE,
-}
+_CONTENT, _PART_TEXT = ("content", "value"), ("text", "value")
+_ARGUMENTS = ("arguments", "args", "parameters")
+_MESSAGE_KEYS = ("role", "from", "id", "masked", "eot", *_LEARNED_IF_TRUE)
+_RESULT_KEYS = ("name", "tool call id")
+_CALL_KEYS = ("id", "type", "index")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +58,7 @@ class Turn:
     Args:
         call_id, name: The call that a tool's message answers, and that tool.
         tools: The JSON of the tools that the conversation offers, which each of its turns has.
-        ignored: The message's keys that mean nothing to the recipe.
+        ignored: The keys with content that were not read, also in the message's parts and calls.
     """
 
     role: str
@@ -77,8 +76,8 @@ class Turn:
         return not (self.reasoning or self.calls or self.role == "tool")
 
 
-def read_turns(value: object, what: str, *, old: bool = False) -> list[Turn]:
-    """The turns in a column. With `old`, read as versions before 0.5.0 did.
+def read_turns(value: object, what: str, reading: int = READING) -> list[Turn]:
+    """The turns in a column, by the rules of `DataOptions.reading`.
 
     Raises UnusableRecord.
     """
@@ -94,22 +93,46 @@ def read_turns(value: object, what: str, *, old: bool = False) -> list[Turn]:
     read_exactly = functools.cache(lambda: _read_exact_json(value, what))
     turns, what = [], f"a message in {what}"
     for at, message in enumerate(messages):
-        if old:
+        if reading < 3:
             turns.append(_read_old_turn(message, what))
         else:
-            turns.append(_read_turn(message, what, functools.partial(_pick, read_exactly, at)))
-    return _name_results([turn for turn in turns if turn.content or not turn.is_plain])
+            pick = functools.partial(_pick, read_exactly, at)
+            turns.append(_read_turn(message, what, pick, is_lossy=reading < 4))
+    kept = [turn for turn in turns if turn.content or not turn.is_plain]
+    if reading >= 4:  # An empty message may have had other keys.
+        kept = add_ignored(kept, (key for turn in turns for key in turn.ignored))
+    return _name_results(kept)
 
 
-def read_tools(value: object, what: str) -> str:
-    """The JSON of a column's tools in OpenAI's format, or "" if it has none."""
+def add_ignored(turns: Sequence[Turn], keys: Iterable[str]) -> list[Turn]:
+    """Note at the first turn those `keys` that no turn has noted."""
+    noted = {key for turn in turns for key in turn.ignored}
+    missing = [key for key in keys if key not in noted]
+    if not turns or not missing:
+        return list(turns)
+    return [replace(turns[0], ignored=(*turns[0].ignored, *missing)), *turns[1:]]
+
+
+def forget_ignored(turns: Sequence[Turn]) -> tuple[Turn, ...]:
+    """The turns as the model gets them, for a comparison."""
+    return tuple(replace(turn, ignored=()) for turn in turns)
+
+
+def read_tools(values: Mapping[str, object]) -> str:
+    """The JSON of a record's tools in OpenAI's format, or "" if it has none."""
+    tools = _list_tools(values.get("tools"), "column tools")
+    functions = _list_tools(values.get("functions"), "column functions")
+    tools += [tool for tool in functions if tool not in tools]
+    return _dump(tools, "column tools") if tools else ""
+
+
+def _list_tools(value: object, what: str) -> list[object]:
     if is_empty(value):
-        return ""
+        return []
     tools = _read_exact_json(value, what)
     if not isinstance(tools, list) or not all(isinstance(tool, dict) for tool in tools):
         raise UnusableRecord(f"{what} is not a list of tools")
-    wrapped = [one if "function" in one else {"type": "function", "function": one} for one in tools]
-    return _dump(wrapped, what) if wrapped else ""
+    return [one if "function" in one else {"type": "function", "function": one} for one in tools]
 
 
 def is_empty(value: object) -> bool:
@@ -140,14 +163,20 @@ def _read_old_turn(message: Mapping[str, object], what: str) -> Turn:
     return Turn(role, _read_content(message, what, required=role != "system"), learned)
 
 
-def _read_turn(message: Mapping[str, object], what: str, read_exactly: Callable[[], Any]) -> Turn:
-    """`read_exactly` returns the message with its own keys and numbers, which `message` lacks."""
+def _read_turn(
+    message: Mapping[str, object], what: str, read_exactly: Callable[[], Any], *, is_lossy: bool
+) -> Turn:
+    """`read_exactly` returns the message with its own keys and numbers, which `message` lacks.
+
+    With `is_lossy`, read as 0.5.0 did, which overlooked some keys.
+    """
     _check_format(message)
     speaker = _read_speaker(message, what)
     role = _SPEAKERS.get(speaker) or _NEWER_SPEAKERS.get(speaker)
     if role is None:
         raise UnusableRecord(f"the role of {what} is not system, user, assistant or tool")
-    turn = Turn(role, "", ignored=tuple(_list_unknown_keys(message)))
+    ignored = _list_unknown_keys(message) if is_lossy else _list_unread_keys(message, speaker, role)
+    turn = Turn(role, "", ignored=tuple(ignored))
 
     def read(key: str) -> str:
         return read_text(message.get(key), f"the {key} of {what}", required=False)
@@ -158,26 +187,58 @@ def _read_turn(message: Mapping[str, object], what: str, read_exactly: Callable[
     if role != "assistant":
         return replace(turn, content=_read_content(message, what, required=role == "user"))
     if speaker == "function_call":  # ShareGPT has the call in place of the text.
-        content, calls = "", _read_calls(_parse(_read_content(message, what), what), what)
+        found = _parse(_read_content(message, what), what)
+        content, (calls, unread) = "", _read_calls(found, what, is_lossy=is_lossy)
     else:
-        calls = _find_calls(message, what, read_exactly)
+        found = _find_calls(message, what, read_exactly, is_lossy=is_lossy)
+        calls, unread = _read_calls(found, what, is_lossy=is_lossy)
         content = _read_content(message, what, required=not calls)
     reasoning = next(filter(None, map(read, _REASONING)), "")
     learned, unclear = _read_marks(message)
-    turn = replace(turn, learned=learned, ignored=(*turn.ignored, *unclear))
+    turn = replace(turn, learned=learned, ignored=(*turn.ignored, *unclear, *unread))
     return replace(turn, content=content, reasoning=reasoning, calls=calls)
 
 
+def _list_unread(
+    members: Mapping[str, object], read: Collection[str], *synonyms: Sequence[str]
+) -> Iterator[str]:
+    """The keys of an object whose content is lost. Parquet gives it others' keys too, as None.
+
+    Args:
+        read: The keys that are read, or that say nothing about the conversation.
+        synonyms: Groups of keys, of which only the first one with a value is read.
+    """
+    kept = set(read)
+    for group in synonyms:
+        first = next((members[key] for key in group if not is_empty(members.get(key))), None)
+        kept.update(key for key in group if members.get(key) == first)
+    for key, value in members.items():
+        contents = value.values() if isinstance(value, dict) else [value]
+        if key not in kept and not all(map(is_empty, contents)):
+            yield key
+
+
+def _list_unread_keys(message: Mapping[str, object], speaker: str, role: str) -> Iterator[str]:
+    """Those of a message and of its parts."""
+    read = (*_MESSAGE_KEYS, *_RESULT_KEYS) if role == "tool" else _MESSAGE_KEYS
+    synonyms: list[Sequence[str]] = [_CONTENT]
+    if role == "assistant":
+        synonyms += [_REASONING] if speaker == "function_call" else [_REASONING, _CALLS]
+    yield from _list_unread(message, read, *synonyms)
+    for part in _list_parts(message.get("content") or message.get("value")):
+        yield from _list_unread(part, ["type"], _PART_TEXT)
+
+
 def _list_unknown_keys(message: Mapping[str, object]) -> Iterator[str]:
-    """Those of a message and of its parts. Parquet gives each the keys of all others, as None."""
-    content = message.get("content")
-    parts = (
-        [part for part in content if isinstance(part, dict)] if isinstance(content, list) else []
-    )
-    for members, known in [(message, _KNOWN_KEYS), *((part, _PART_KEYS) for part in parts)]:
-        for key, value in members.items():
-            if key not in known and not is_empty(value):
-                yield key
+    """The keys that 0.5.0 noted, which also decided whether an answer repeats its prompt."""
+    known = (*_MESSAGE_KEYS, *_RESULT_KEYS, *_CONTENT, *_REASONING, *_CALLS)
+    parts = [(part, ("type", *_PART_TEXT)) for part in _list_parts(message.get("content"))]
+    for members, read in [(message, known), *parts]:
+        yield from (key for key in members if key not in read and not is_empty(members[key]))
+
+
+def _list_parts(content: object) -> list[dict[str, object]]:
+    return [part for part in content if isinstance(part, dict)] if isinstance(content, list) else []
 
 
 def is_speaker(word: str, *, old: bool) -> bool:
@@ -224,41 +285,74 @@ def _read_marks(message: Mapping[str, object]) -> tuple[bool, list[str]]:
 
 
 def _find_calls(
-    message: Mapping[str, object], what: str, read_exactly: Callable[[], Any]
-) -> tuple[Call, ...]:
+    message: Mapping[str, object], what: str, read_exactly: Callable[[], Any], *, is_lossy: bool
+) -> object:
+    """A message's calls, whose arguments are spelled as in the file."""
     key = next((key for key in _CALLS if not is_empty(message.get(key))), None)
     if key is None:
-        return ()
+        return []
     found = message[key]
     if isinstance(found, str):
-        return _read_calls(_parse(found, what), what)
-    if any(not isinstance(one.get("arguments"), str) for _, one in _list_functions(found, what)):
-        exact = {normalize_name(name): value for name, value in read_exactly().items()}
-        found = exact[key]
-    return _read_calls(found, what)
+        return _parse(found, what)
+    for _, function in _list_functions(found, what, is_lossy=is_lossy):
+        if not isinstance(_find_arguments(function, is_lossy=is_lossy), str):
+            return _fold_keys(read_exactly())[key]
+    return found
 
 
-def _list_functions(calls: object, what: str) -> Iterator[tuple[object, dict[str, object]]]:
-    """The id and the function of each call, which older formats do not wrap."""
-    for call in calls if isinstance(calls, list) else [calls]:
-        function = (call.get("function") or call) if isinstance(call, dict) else None
-        if not isinstance(call, dict) or not isinstance(function, dict):
+def _list_functions(
+    calls: object, what: str, *, is_lossy: bool
+) -> Iterator[tuple[dict[str, object], dict[str, object]]]:
+    """Each call and its function, which is the call itself in formats that do not wrap it."""
+
+    def read_object(value: object) -> dict[str, object]:
+        if not isinstance(value, dict):
             raise UnusableRecord(f"{what} has a tool call that is not an object")
-        yield call.get("id"), function
+        return value if is_lossy else _fold_keys(value)
+
+    for call in map(read_object, calls if isinstance(calls, list) else [calls]):
+        yield call, read_object(call["function"]) if call.get("function") else call
 
 
-def _read_calls(value: object, what: str) -> tuple[Call, ...]:
-    calls = []
-    for call_id, function in _list_functions(value, what):
-        arguments = function.get("arguments") or {}
+def _fold_keys(members: Mapping[str, object]) -> dict[str, object]:
+    return {normalize_name(key): value for key, value in members.items()}
+
+
+def _find_arguments(function: Mapping[str, object], *, is_lossy: bool) -> object:
+    if is_lossy:
+        return function.get("arguments")
+    found = (function[key] for key in _ARGUMENTS if not is_empty(function.get(key)))
+    return next(found, function.get("arguments"))
+
+
+def _read_calls(value: object, what: str, *, is_lossy: bool) -> tuple[tuple[Call, ...], list[str]]:
+    """The calls, and those of their keys that are not read."""
+    calls, ignored = [], []
+    for call, function in _list_functions(value, what, is_lossy=is_lossy):
+        arguments = _find_arguments(function, is_lossy=is_lossy)
+        unread = [] if is_lossy else _list_unread_in_call(call, function)
+        if unread and is_empty(arguments):
+            raise UnusableRecord(
+                f"a tool call of {what} has no arguments, but an unknown key that may hold them; "
+                "put them under the key arguments"
+            )
+        arguments = arguments or {}
         if isinstance(arguments, str):
             arguments = _parse(arguments, f"a tool call of {what}")
         if not isinstance(arguments, dict):
             raise UnusableRecord(f"the arguments of a tool call of {what} are not an object")
         name = read_text(function.get("name"), f"the name in a tool call of {what}")
-        call_id = "" if call_id is None else str(call_id)
+        call_id = "" if call.get("id") is None else str(call["id"])
         calls.append(Call(name, _dump(arguments, what), read_text(call_id, what, required=False)))
-    return tuple(calls)
+        ignored += unread
+    return tuple(calls), ignored
+
+
+def _list_unread_in_call(call: Mapping[str, object], function: Mapping[str, object]) -> list[str]:
+    unread = list(_list_unread(function, (*_CALL_KEYS, "name"), _ARGUMENTS))
+    if call is not function:
+        unread += _list_unread(call, (*_CALL_KEYS, "function"))
+    return unread
 
 
 def _name_results(turns: Sequence[Turn]) -> list[Turn]:

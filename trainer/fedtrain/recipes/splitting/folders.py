@@ -25,7 +25,7 @@ from fedtrain.contract.splitting import (
 )
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import people
-from fedtrain.recipes.data.column_report import ColumnReport
+from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.labels import UnknownLabel
@@ -208,7 +208,7 @@ class Splitter:
         self._language.add(content.text)
         self._answer_sizes[len(content.answer.encode())] += bool(content.answer)
         self._record_bytes = max(self._record_bytes, content.size)
-        if len(self._remarks.remarks) < MAX_NOTES:
+        if len(self._remarks.remarks) < MAX_NAMES:
             self._remarks.remark(record.location, content.remarks)
         self._unlabeled += self._reader.multi_label and not content.labels
 
@@ -246,7 +246,7 @@ class Splitter:
 
     def _describe_records(self) -> Iterator[str]:
         yield from self._report.describe()
-        yield from self._remarks.list_causes(self._remarks.remarks)
+        yield from self._remarks.list_warnings(MAX_NOTES)
         if self._has_unnamed_people:
             yield (
                 "The column patient is read as the id of a person, whose records stay together. "

@@ -17,10 +17,10 @@ from fedtrain.recipes.data.decoding import recognize_encoding
 from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
 from fedtrain.recipes.data.values import join_context
-from fedtrain.recipes.sft.encoder import ExampleEncoder, advise_columns, warn_of_ignored_keys
-from fedtrain.recipes.sft.examples import build_example
+from fedtrain.recipes.sft.encoder import ExampleEncoder, advise_columns, read_example
 from fedtrain.recipes.sft.formats import flatten_record
 from fedtrain.recipes.sft.messages import Turn, write_message
+from fedtrain.recipes.sft.unread import warn_of_unread
 from fedtrain.recipes.text_classification.encoder import LabeledTextReader
 from fedtrain.recipes.token_classification.encoder import TagReader
 from fedtrain.recipes.token_classification.tags import Kinds
@@ -91,8 +91,11 @@ class Reader(ABC):
         """Set up the recipe's reader, and return its shapes and its way to flatten JSON."""
 
     @abstractmethod
-    def read(self, values: Mapping[str, object]) -> Content:
-        """Raises UnusableRecord, which is UnknownLabel if a label is missing from `labels`."""
+    def read(self, values: Mapping[str, object], unread: Sequence[str]) -> Content:
+        """Read a record that also has the `unread` columns.
+
+        Raises UnusableRecord, which is UnknownLabel if a label is missing from `labels`.
+        """
 
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
         """See `Encoder.advise`."""
@@ -137,7 +140,8 @@ class Reader(ABC):
         if isinstance(values, UnusableRecord):
             return values
         try:
-            content = self.read(join_context(values, self.columns))
+            unread = self.columns.list_unread(values, record.names)
+            content = self.read(join_context(values, self.columns), unread)
         except DamagedRecord as problem:
             raise DataError(problem.reason, f"{record.location}: {problem}") from None
         except UnusableRecord as problem:
@@ -159,7 +163,7 @@ class ClassificationReader(Reader):
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
         return advise_context(unused)
 
-    def read(self, values: Mapping[str, object]) -> Content:
+    def read(self, values: Mapping[str, object], unread: Sequence[str]) -> Content:
         text, positions = self._own.read_values(values, self.columns)
         labels = sorted(self.labels[position] for position in positions)
         return Content(
@@ -177,7 +181,7 @@ class TaggingReader(Reader):
     def _open(self, path: Path, columns: Columns, notes: list[str]) -> Iterator[Record] | None:
         return self._own.read_file(path, columns, Location(path.name), notes)
 
-    def read(self, values: Mapping[str, object]) -> Content:
+    def read(self, values: Mapping[str, object], unread: Sequence[str]) -> Content:
         tagged = self._own.read_values(values, self.columns)
         spans = [
             {"start": start, "end": end, "label": self.labels[kind], "text": tagged.text[start:end]}
@@ -198,8 +202,8 @@ class GenerationReader(Reader):
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
         return advise_columns(self.options, used, unused)
 
-    def read(self, values: Mapping[str, object]) -> Content:
-        turns = build_example(values, self.columns, self.options)
+    def read(self, values: Mapping[str, object], unread: Sequence[str]) -> Content:
+        turns = read_example(values, self.columns, unread, self.options)
         assert not isinstance(turns, str), "no shape has plain text"
         asked = list(itertools.takewhile(lambda turn: not turn.learned, turns))
         plain: dict[str, Any]
@@ -220,7 +224,7 @@ class GenerationReader(Reader):
             plain,
             answer=said[-1],
             size=len("".join([turns[0].tools, *said]).encode()),
-            remarks=warn_of_ignored_keys(turns),
+            remarks=warn_of_unread(turns, unread),
         )
 
 
@@ -230,10 +234,11 @@ class PlainTextReader(GenerationReader):
     def _prepare(self) -> tuple[Any, Any]:
         return [(("text",), ())], partial(flatten_record, self.options)
 
-    def read(self, values: Mapping[str, object]) -> Content:
-        text = build_example(values, self.columns, self.options)
+    def read(self, values: Mapping[str, object], unread: Sequence[str]) -> Content:
+        text = read_example(values, self.columns, unread, self.options)
         assert isinstance(text, str), "the only shape has plain text"
-        return Content(text, {"text": text}, size=len(text.encode()))
+        remarks = warn_of_unread(text, unread)
+        return Content(text, {"text": text}, size=len(text.encode()), remarks=remarks)
 
 
 def _join_parts(turn: Turn) -> str:
