@@ -497,3 +497,9 @@ def test_conversations_that_open_alike_are_dealt_out(init):
 def test_a_single_text_cannot_be_split(init):
     Path("book.txt").write_text("word " * 100)
     assert "book.txt is a single text" in init("book.txt", "--plain-text", code=1)
+    assert "book.txt is a single text" in init("book.txt", code=1)
+
+
+def test_a_folder_is_called_a_folder(init):
+    Path("docs").mkdir()
+    assert "docs is a folder" in init("docs", code=1)

@@ -111,10 +111,11 @@ def read_file(
     private: bool,
     encoding: str | None = None,
     began_before_0_4: bool = False,
+    began_before_0_6: bool = False,
 ) -> Iterator[Record]:
     """Yield the records of a file, and add to `notes` what the log should say about it.
 
-    The last three arguments are those of `DataOptions`.
+    The last four arguments are those of `DataOptions`.
     """
     path, location = folder / name, Location(name)
     extension = get_format(path)
@@ -138,7 +139,11 @@ def read_file(
             raise
         yield Record(location, DamagedRecord("the file is not text"))  # one person's document
         return
-    records = _read_text_file(path, codec, columns, location, notes, private=private)
+    # A Markdown document may begin with a table, but is never one itself.
+    may_be_table = extension != ".md" or began_before_0_6
+    records = _read_text_file(
+        path, codec, columns, location, notes, private=private, may_be_table=may_be_table
+    )
     try:
         yield from _decode_values(records, notes) if codec == BY_VALUE else records
     except UnicodeError:
@@ -146,7 +151,7 @@ def read_file(
             location, f"the file is not valid {codec}; save it as UTF-8"
         ) from None
     except DataError as error:
-        if error.reason == "ColumnMissing" and extension not in JSON:
+        if error.reason == "ColumnMissing" and extension not in JSON and may_be_table:
             _check_header_encoding(path, codec, columns, location, private=private)
         raise
 
@@ -171,11 +176,16 @@ def _read_text_file(
     notes: list[str],
     *,
     private: bool,
+    may_be_table: bool,
 ) -> Iterator[Record]:
     extension = get_format(path)
     if extension in JSON:
         yield from json_files.read_json(path, encoding, columns, location, private=private)
-    elif extension in DELIMITED or _is_table(path, encoding, columns, private=private):
+    elif extension in DELIMITED:
+        yield from csv_files.read_csv(path, encoding, columns, location, notes, private=private)
+    elif may_be_table and _is_table(path, encoding, columns, private=private):
+        if columns.match(["text"]) is not None:  # It could also be a document.
+            notes.append(f"{location} is read as a table, because its first line names columns")
         yield from csv_files.read_csv(path, encoding, columns, location, notes, private=private)
     elif columns.match(["text"]) is None:
         raise columns.missing_error(location)

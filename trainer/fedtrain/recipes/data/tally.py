@@ -97,8 +97,17 @@ class Report:
         if options.for_owner and options.counts_without_ids:
             lines += self._columns.warn_of_unused_ids()
         if options.hold_out and not counts.held_out:
-            lines.append("recipe.data.holdOut: no record was held out; raise it to evaluate")
+            lines.append(self._explain_no_tests())
         return lines, quotes
+
+    def _explain_no_tests(self) -> str:
+        problem = "recipe.data.holdOut: no record was held out"
+        if all(shape.used for shape in self._columns.shapes.values()):
+            return f"{problem}; raise it to evaluate"
+        return (
+            f"warning: {problem}, and a text file is only one record; to evaluate, save each "
+            "document as a file of its own, or as a line of JSON with the key text"
+        )
 
     def _find_losses(self) -> Iterator[str]:
         """Why the skipped records are not random damage, however few they are."""

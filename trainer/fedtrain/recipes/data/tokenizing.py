@@ -146,6 +146,7 @@ class TokenizePass:
             private=self._options.private,
             encoding=self._options.encoding,
             began_before_0_4=self._options.began_before_0_4,
+            began_before_0_6=self._options.began_before_0_6,
         )
 
     def _try_to_encode(self, record: Record) -> _Encoded | UnusableRecord:

@@ -89,11 +89,13 @@ def _check_label_column(reader: Reader, path: Path) -> None:
 
 
 def _has_only_text(reader: Reader, path: Path) -> bool:
-    """Whether a file has the column `text`, and no other one that could have labels."""
+    """Whether a file is a document, or has the column `text` and none that could have labels."""
     try:
         records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
     except ColumnMissingError:
         return False
+    if records and records[0].location.number is None:
+        return True
     return {normalize_name(name) for record in records for name in record.names} == {"text"}
 
 

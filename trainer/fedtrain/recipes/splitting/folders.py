@@ -77,7 +77,8 @@ class Splitter:
         request = self._request
         if isinstance(self._reader, PlainTextReader) and self._is_single_text():
             raise SplitError(
-                f"{request.file} is a single text; save a table with a text in each row"
+                f"{request.file} is a single text, even if it has a document in each line; save "
+                "each document as a row of a table with the column text, or as a line of JSON"
             )
         with self._stack:
             for _ in range(0 if request.split_by else request.participants):

@@ -82,6 +82,11 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
     if options.epochs and is_rehearsal:
         raise UsageError("--epsilon draws people at random, so it has no --epochs; use --rounds")
     for path in (options.file, *options.test):
+        if os.path.isdir(path):
+            raise UsageError(
+                f"{path} is a folder, but init splits one file; save its records as one table or "
+                "JSON Lines file, or write a manifest that names the folder in recipe.data.files"
+            )
         if not os.path.isfile(path):
             raise UsageError(f"{path}: there is no such file")
     given = options.labels[0].split(",") if len(options.labels) == 1 else options.labels
