@@ -64,7 +64,9 @@ def compare_with_whole_logits(recipe: SFT, batch: Batch, tolerance: float = 1e-5
     losses, learned, wrong = zip(*recipe.predict(batch), strict=True)
     assert list(losses) == pytest.approx(expected.tolist(), rel=tolerance)
     assert list(learned) == (labels != -100).sum(1).tolist()
-    assert list(wrong) == ((logits[:, :-1].argmax(2) != labels) & (labels != -100)).sum(1).tolist()
+    is_wrong = logits[:, :-1].argmax(2) != labels
+    for positions, row, is_learned in zip(wrong, is_wrong, labels != -100, strict=True):
+        assert positions == row[is_learned].nonzero()[:, 0].tolist()
     return max(sizes)
 
 

@@ -3,11 +3,12 @@
 from collections.abc import Iterator
 
 from fedoperator.api.training import TrainingSpec
-from fedtrain.contract import ROUGE_METRICS, TEXT_METRICS
+from fedtrain.contract import ROUGE_METRICS, TEXT_METRICS, TOOL_CALL_METRIC
 
 REASON = "ScoreSettings"
 _GENERATED = ("chrf", *ROUGE_METRICS)
-_HIGHEST = {"chrf": 100, "accuracy": 1, **dict.fromkeys(ROUGE_METRICS, 1)}
+_REPORTED = (*TEXT_METRICS, TOOL_CALL_METRIC)
+_HIGHEST = {"chrf": 100, "accuracy": 1, TOOL_CALL_METRIC: 1, **dict.fromkeys(ROUGE_METRICS, 1)}
 
 
 def find_warnings(spec: TrainingSpec) -> Iterator[str]:
@@ -21,8 +22,8 @@ def find_warnings(spec: TrainingSpec) -> Iterator[str]:
         named = f"spec.{field}.metric is {metric}, which SFT"
         if metric in _GENERATED and not recipe.max_new_tokens:
             yield f"{named} reports only if it generates answers; set spec.recipe.maxNewTokens"
-        elif metric and metric not in TEXT_METRICS:
-            yield f"{named} does not report; use one of {', '.join(TEXT_METRICS)}"
+        elif metric and metric not in _REPORTED:
+            yield f"{named} does not report; use one of {', '.join(_REPORTED)}"
     if stop and stop.target and (top := _HIGHEST.get(stop.metric)) and not 0 <= stop.target <= top:
         yield (
             f"spec.stop.target is {stop.target:g}, but {stop.metric} ranges from 0 to {top}; "

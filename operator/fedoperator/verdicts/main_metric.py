@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from fedoperator.api.metric_names import guess_less_is_better, normalize
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import direction
+from fedtrain.contract import TOOL_CALL_METRIC
 
 RARE = 0.1
 """Below this accuracy, exact matches say less than the loss, as they do for any free text."""
@@ -63,7 +64,7 @@ def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
         return (
             own is None or name != own.metric,
             less is None,
-            is_weak(name, models),
+            is_weak(name, models) or name == TOOL_CALL_METRIC,  # calls may be a small part
             bool(less),
             words not in _USUAL,
             next(usual, len(_USUAL)),

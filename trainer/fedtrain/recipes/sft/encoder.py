@@ -13,6 +13,7 @@ from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.encoding import Tokenizer, find_unknown_token
 from fedtrain.recipes.data.exports import warn_of_old_reading
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
+from fedtrain.recipes.sft.calls import CallSpan, locate_calls
 from fedtrain.recipes.sft.examples import Example, add_system_prompt, build_example
 from fedtrain.recipes.sft.formats import flatten_record
 from fedtrain.recipes.sft.messages import Turn, forget_ignored
@@ -20,8 +21,11 @@ from fedtrain.recipes.sft.pairs import PairTokenizer
 from fedtrain.recipes.sft.questions import Question, extract_prompt, find_question, pack_extra
 from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.shortening import shorten_prompts
-from fedtrain.recipes.sft.tokens import ChatTokenizer
+from fedtrain.recipes.sft.tokens import Answer, ChatTokenizer
 from fedtrain.recipes.sft.unread import check_placeholders, warn_of_missing_tools, warn_of_unread
+
+_EXTRA_LAYOUT = 2
+"""Changes with `pack_extra`, so that no older token cache is reused."""
 
 
 class ExampleEncoder(Encoder):
@@ -75,7 +79,7 @@ class ExampleEncoder(Encoder):
 
     def describe(self) -> object:
         reading = [self._max_new_tokens, self._shorten]
-        return ["SFT", self._system_prompt, reading, self._chat.describe()]
+        return ["SFT", _EXTRA_LAYOUT, self._system_prompt, reading, self._chat.describe()]
 
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
         return advise_columns(self._options, used, unused)
@@ -146,7 +150,7 @@ class ExampleEncoder(Encoder):
             limit = self._options.max_length
             measure = self._pairs.encode_prompt if self._pairs else self._chat.encode
             kept = shorten_prompts(whole, self._tokenizer, measure, limit)
-        rows, was_cut = self._chat.encode(kept)
+        rows, was_cut, calls = self._tokenize_turns(kept)
         remarks = [] if kept == whole else ["lost the middle of its prompt"]
         if self._pairs:
             remarks += self._pairs.check_unknown(kept, rows[0])
@@ -166,10 +170,20 @@ class ExampleEncoder(Encoder):
             content=[part for turn in turns for part in _list_content(turn)],
             was_cut=was_cut,
             was_shortened=kept != whole,
-            extra=pack_extra(question, was_cut=was_cut and not is_whole),
+            extra=pack_extra(question, calls, was_cut=was_cut and not is_whole),
             remarks=remarks,
             test_remarks=self._check_length(question.expected) if question else (),
         )
+
+    def _tokenize_turns(self, turns: Example) -> tuple[list[Row], bool, list[CallSpan]]:
+        """Also returns the calls to score. A training keeps the metrics that it began with."""
+        chat = self._chat
+        if isinstance(chat, PairTokenizer) or self._options.began_before_0_6:
+            return *chat.encode(turns), []
+        assert not isinstance(turns, str)
+        answers: list[Answer] = []
+        rows, was_cut = chat.encode(turns, answers)
+        return rows, was_cut, locate_calls(chat, turns, answers)
 
     @functools.cached_property
     def _markup(self) -> list[str]:

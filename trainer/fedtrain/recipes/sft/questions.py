@@ -1,4 +1,8 @@
-"""What a record asks a model to generate, which the token cache keeps in the record's `extra`."""
+"""What a record asks a model to generate, and where its tool calls are.
+
+The token cache keeps both in the record's `extra`: whether the record was cut, the number of calls,
+three numbers for each call, and then any question.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -6,6 +10,7 @@ from typing import Any
 
 from fedtrain.recipes.data import IGNORED, Row
 from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.sft.calls import CallSpan
 from fedtrain.recipes.sft.examples import Example
 from fedtrain.recipes.sft.messages import Turn
 
@@ -49,10 +54,13 @@ def extract_prompt(rows: Sequence[Row]) -> list[int]:
     return list(row.ids[:length])
 
 
-def pack_extra(question: Question | None, *, was_cut: bool) -> list[int]:
+def pack_extra(
+    question: Question | None, calls: Sequence[CallSpan] = (), *, was_cut: bool
+) -> list[int]:
+    extra = [int(was_cut), len(calls), *(number for span in calls for number in span)]
     if question is None:
-        return [1] if was_cut else []
-    return [was_cut, len(question.prompt), *question.prompt, *map(ord, question.expected)]
+        return extra if any(extra) else []
+    return [*extra, len(question.prompt), *question.prompt, *map(ord, question.expected)]
 
 
 def is_cut(record: Mapping[str, Any]) -> bool:
@@ -60,9 +68,20 @@ def is_cut(record: Mapping[str, Any]) -> bool:
 
 
 def has_question(record: Mapping[str, Any]) -> bool:
-    return len(record.get("extra", ())) > 1
+    return "extra" in record and len(record["extra"]) > _find_end_of_calls(record)
+
+
+def read_calls(record: Mapping[str, Any]) -> list[CallSpan]:
+    if "extra" not in record:
+        return []
+    starts = range(2, _find_end_of_calls(record), 3)
+    return [CallSpan(*record["extra"][at : at + 3]) for at in starts]
+
+
+def _find_end_of_calls(record: Mapping[str, Any]) -> int:
+    return 2 + 3 * int(record["extra"][1])
 
 
 def read_question(record: Mapping[str, Any]) -> Question:
-    _, length, *values = record["extra"]
+    length, *values = record["extra"][_find_end_of_calls(record) :]
     return Question(values[:length], "".join(map(chr, values[length:])))

@@ -10,10 +10,11 @@ import torch
 from transformers import AutoConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
-from fedtrain.contract import Role
+from fedtrain.contract import TOOL_CALL_METRIC, Role
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.data.counts import NOTABLE_SHARE
 from fedtrain.recipes.sft.answers import AnswerScorer, describe_empty, select_tests
+from fedtrain.recipes.sft.calls import count_right
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.encoder_decoder import add_decoder_inputs, check_encoder_decoder
 from fedtrain.recipes.sft.logits import (
@@ -29,7 +30,7 @@ from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
 from fedtrain.recipes.sft.prefix import SharedPrefix, find_prefix, plan_sharing
 from fedtrain.recipes.sft.prefix_cache import PrefixCache, can_cache
 from fedtrain.recipes.sft.preview import show_record
-from fedtrain.recipes.sft.questions import Question, is_cut, read_question
+from fedtrain.recipes.sft.questions import Question, is_cut, read_calls, read_question
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts
 from fedtrain.recipes.sft.tokens import check_tokenizer
@@ -51,7 +52,8 @@ _KIND = "a causal language model or an encoder-decoder model"
 class SFT(Recipe):
     """`loss` is the mean over all learned tokens. `accuracy` is the share of records in which every
     learned token is the most likely one, so that greedy decoding gives the answer and stops. A
-    record that was cut is never right, because its end is not tested."""
+    record that was cut is never right, because its end is not tested. `TOOL_CALL_METRIC` is the
+    same share of tool calls."""
 
     name = "SFT"
     _head: Any = None
@@ -160,17 +162,23 @@ class SFT(Recipe):
 
     @torch.no_grad()
     def predict(self, batch: Batch) -> Sequence[Any]:
-        """For each row, the sum of the losses, and the numbers of learned and of wrong tokens."""
+        """For each row, the sum of the losses, the number of learned tokens, and the positions
+        of the wrong ones among those."""
         losses, wrong = self._score(self.model, self._shared.join(batch) if self._shared else batch)
-        values = torch.stack([losses.double(), torch.ones_like(losses), wrong], 1)
-        return _sum_by_row(values, self.count_targets(batch)).tolist()
+        counts = self.count_targets(batch)
+        totals, lengths = _sum_by_row(losses.double(), counts).tolist(), counts.tolist()
+        positions = [row.nonzero()[:, 0].tolist() for row in torch.split(wrong.cpu(), lengths)]
+        return list(zip(totals, lengths, positions, strict=True))
 
     def create_sums(self) -> Sums:
-        return np.zeros(3 + SUMS + 1)  # the last one counts the empty answers
+        """Losses, tokens, right records, calls, right calls, `SUMS` of texts, and empty answers."""
+        return np.zeros(5 + SUMS + 1)
 
     def count(self, sums: Sums, record: Record, predictions: Sequence[Any]) -> None:
-        losses, learned, wrong = np.sum(predictions, axis=0)
-        sums[:3] += losses, learned, learned > 0 and not wrong and not is_cut(record)
+        losses, lengths, wrong = zip(*predictions, strict=True)
+        learned, calls = sum(lengths), read_calls(record)
+        is_right = learned > 0 and not any(wrong) and not is_cut(record)
+        sums[:5] += np.sum(losses), learned, is_right, len(calls), count_right(calls, wrong)
 
     def count_generated(
         self, sums: Sums, records: Sequence[Record], *, tokens: int, size: int | None
@@ -182,21 +190,24 @@ class SFT(Recipe):
                 self.count_answer(sums, question, ids)
 
     def count_answer(self, sums: Sums, question: Question, ids: Sequence[int]) -> None:
-        sums[3:] += self.scorer.count(question, ids)
+        sums[5:] += self.scorer.count(question, ids)
 
     def summarize(self, sums: Sums, samples: int) -> dict[str, Any]:
         losses, tokens, right = torch.from_numpy(sums[:3])
+        calls, right_calls = sums[3:5].tolist()
+        of_calls = {TOOL_CALL_METRIC: right_calls / calls} if calls else {}
         if self._generates:
             totals = {"records": samples, "correct": int(right), "tokens": int(tokens)}
-            counts = build_counts(sums[3:-1].tolist(), loss=losses.item(), **totals)
+            counts = build_counts(sums[5:-1].tolist(), loss=losses.item(), **totals)
             is_notable = sums[-1] > NOTABLE_SHARE * samples
             self._warnings = [describe_empty(int(sums[-1]), samples)] if is_notable else []
-            return {"counts": counts, "answers": self.scorer.take_samples()}
+            return {"counts": counts, "answers": self.scorer.take_samples(), **of_calls}
         loss = losses / tokens
         return {
             "loss": loss.item(),
             "perplexity": loss.exp().item(),
             "accuracy": right.item() / samples,
+            **of_calls,
         }
 
     def take_warnings(self) -> list[str]:

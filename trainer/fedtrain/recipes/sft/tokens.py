@@ -3,6 +3,7 @@
 import functools
 import itertools
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Row, remedies
@@ -15,6 +16,25 @@ from fedtrain.recipes.sft.template import ChatTemplate
 Tokens = tuple[list[int], list[int]]  # the ids of a sequence, and their labels
 
 _LONGEST_WORD = 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answer:
+    """How the learned turn number `turn` is written, and where it stands in a record.
+
+    Attributes:
+        ids: The tokens of `text`, which a stop token follows.
+        row, start: Its sequence, and how many tokens that one has learned before it.
+        room: How many of its tokens fit into the sequence.
+    """
+
+    turn: int
+    prompt: str
+    text: str
+    ids: list[int]
+    row: int
+    start: int
+    room: int
 
 
 def check_tokenizer(tokenizer: Tokenizer) -> None:
@@ -71,8 +91,12 @@ class ChatTokenizer:
         """Return everything about the model that the tokens depend on."""
         return [describe_tokenizer(self._tokenizer), self.template.source, list(self._stops)]
 
-    def encode(self, example: Example) -> tuple[list[Row], bool]:
+    def encode(
+        self, example: Example, answers: list[Answer] | None = None
+    ) -> tuple[list[Row], bool]:
         """Return the sequences of an example, and whether something to learn was cut off.
+
+        `answers` gets those that begin within the sequences.
 
         Raises:
             ContractError: The template cannot serve for any conversation (BadTokenizer).
@@ -85,7 +109,9 @@ class ChatTokenizer:
             if not self._options.began_before_0_5:
                 sequences = self._cut_windows(whole)
         else:
-            sequences, was_cut = self._encode_conversation(example)
+            sequences, was_cut = self._encode_conversation(
+                example, [] if answers is None else answers
+            )
         if not sequences and was_cut:
             remedy = remedies.choose(
                 "raise recipe.maxLength, or set shortenPrompts if the user's message is long",
@@ -116,7 +142,9 @@ class ChatTokenizer:
             windows.append((given + learned, [IGNORED] * len(given) + learned))
         return windows
 
-    def _encode_conversation(self, turns: Sequence[Turn]) -> tuple[list[Tokens], bool]:
+    def _encode_conversation(
+        self, turns: Sequence[Turn], answers: list[Answer]
+    ) -> tuple[list[Tokens], bool]:
         """Also returns whether answers are missing because they start after `max_length`."""
         self.template.check()
         limit = self._options.max_length
@@ -143,7 +171,18 @@ class ChatTokenizer:
                 ids, labels = asked, []
                 sequences.append((ids, labels))
             text, stop = self.write_answer(turns[: index + 1], prompt)
-            answer, is_seamless = self._tokenize_answer(text)
+            answer, is_seamless = self.tokenize_answer(text)
+            answers.append(
+                Answer(
+                    turn=index,
+                    prompt=prompt,
+                    text=text,
+                    ids=answer,
+                    row=len(sequences) - 1,
+                    start=len(labels) - labels.count(IGNORED),
+                    room=limit - len(ids),
+                )
+            )
             labels += [IGNORED] * (len(ids) - len(labels)) + [*answer, stop]
             ids += [*answer, stop]
             written = prompt + text if is_seamless else None
@@ -183,7 +222,7 @@ class ChatTokenizer:
         first = self._added.get(ids[0]) if ids else None
         return ids if first and rest.startswith(first) else []
 
-    def _tokenize_answer(self, text: str) -> tuple[list[int], bool]:
+    def tokenize_answer(self, text: str) -> tuple[list[int], bool]:
         """The tokens after a prompt's, and whether prompt and answer together have the same ones.
 
         Alone, the text could get a leading space, and together with the prompt, it could merge with
