@@ -132,7 +132,7 @@ def test_a_tokenizer_has_the_settings_that_transformers_4_reads(a_training, tmp_
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("change", [None, "template", "vocabulary"])
+@pytest.mark.parametrize("change", [None, "added template", "template", "vocabulary"])
 def test_a_merged_model_has_the_base_models_files_that_still_apply(a_training, tmp_path, change):
     from transformers import AutoTokenizer
 
@@ -140,12 +140,14 @@ def test_a_merged_model_has_the_base_models_files_that_still_apply(a_training, t
     a_model("llama").save_pretrained(base)
     a_llama_tokenizer().save_pretrained(base)
     (base / "tokenizer.model").write_bytes(sentencepiece_of(*a_llama_tokenizer().get_vocab()))
-    tokenizer = a_tokenizer() if change == "vocabulary" else AutoTokenizer.from_pretrained(base)
     if change == "template":
+        (base / "chat_template.jinja").write_text("{{ messages[0] }}")
+    tokenizer = a_tokenizer() if change == "vocabulary" else AutoTokenizer.from_pretrained(base)
+    if change in ("added template", "template"):
         tokenizer.chat_template = "{{ messages }}"
     out = merge(train(a_training(), adapt(base), tmp_path, tokenizer), tmp_path / "out", base)
     configs = [(folder / "tokenizer_config.json").read_bytes() for folder in (base, out)]
-    assert (configs[0] == configs[1]) == (change is None)
+    assert (configs[0] == configs[1]) == (change in (None, "added template"))
     assert (out / "tokenizer.model").exists() == (change != "vocabulary")
     opened = AutoTokenizer.from_pretrained(out)
     assert (opened("w3 w4"), opened.chat_template) == (tokenizer("w3 w4"), tokenizer.chat_template)

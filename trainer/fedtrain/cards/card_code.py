@@ -5,12 +5,12 @@ none of their text becomes code. The system prompt becomes a string literal. To 
 add a case to `choose_code`.
 """
 
-import json
 import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from fedtrain.cards.export_files import as_dict, list_arguments, read_object, read_template
 from fedtrain.contract import HEAD_CONFIG_FILE, RECIPE_FILE, RECIPES, choose_answer_length
 
 _FOLDER = 'folder = "."  # the folder of this card'
@@ -94,8 +94,8 @@ _TEXT_TO_TEXT = tuple(f"{name}ForConditionalGeneration" for name in ("T5", "Bart
 
 def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
     """The code that opens the export in the folder `export`, or None if it has no known files."""
-    adapter = _read(export / "adapter_config.json")
-    config = _read(export / ("base_config.json" if adapter else "config.json"))
+    adapter = read_object(export / "adapter_config.json")
+    config = read_object(export / ("base_config.json" if adapter else "config.json"))
     names = config.get("architectures")
     architecture = str(names[0]) if isinstance(names, list) and names else ""
     task = adapter.get("task_type")
@@ -135,7 +135,7 @@ def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
         auto, use = "AutoModelForTokenClassification", _tag(config)
     else:
         auto, use = None, []
-    if use and any(word.startswith("--column=context=") for word in _list_arguments(export)):
+    if use and any(word.startswith("--column=context=") for word in list_arguments(export)):
         use.insert(0, "# In training, the context followed the text after an empty line.")
     has_tokenizer = (export / "tokenizer_config.json").exists()
     imports = ["import peft", "import transformers"] if adapter else ["import transformers"]
@@ -174,8 +174,8 @@ def _decode_greedily(export: Path, length: int, *, is_adapter: bool, further: st
 
 def _find_length(export: Path) -> int:
     """The most tokens that `fedtrain predict` would give an answer."""
-    option = next(filter(None, map(_LENGTH_OPTION.fullmatch, _list_arguments(export))), None)
-    max_length = _as_dict(_read(export / RECIPE_FILE).get("parameters")).get("maxLength")
+    option = next(filter(None, map(_LENGTH_OPTION.fullmatch, list_arguments(export))), None)
+    max_length = as_dict(read_object(export / RECIPE_FILE).get("parameters")).get("maxLength")
     if type(max_length) is not int:
         max_length = RECIPES["SFT"].settings["maxLength"]
     return choose_answer_length(int(option[1]) if option else None, max_length)
@@ -196,19 +196,13 @@ def _continue_prompt(length: int, config: Mapping[str, Any]) -> list[str]:
     return [_ROOM.format(positions=positions), _CONTINUE.format(limit=limit)]
 
 
-def _list_arguments(export: Path) -> list[str]:
-    words = _read(export / RECIPE_FILE).get("arguments")
-    return list(map(str, words)) if isinstance(words, list) else []
-
-
 def _define_system(prompt: str | None) -> list[str]:
     """Without backticks and line breaks, the literal cannot end the card's code block either."""
     return ["system = " + repr(prompt).replace("`", r"\x60")] if prompt else []
 
 
 def _build_prompt(export: Path, system_prompt: str | None) -> list[str]:
-    tokenizer = _read(export / "tokenizer_config.json")
-    if (export / "chat_template.jinja").exists() or tokenizer.get("chat_template"):
+    if read_template(export):
         system = '{"role": "system", "content": system}, ' if system_prompt else ""
         prompt = _CHAT.format(system=system)
     else:  # Without a template, the recipe ends each message with a line break.
@@ -230,7 +224,7 @@ def _classify(config: Mapping[str, Any]) -> list[str]:
 
 def _tag(config: Mapping[str, Any]) -> list[str]:
     """The recipe stores how it read long texts, so that the pipeline finds the same entities."""
-    stored = _as_dict(_as_dict(config.get("task_specific_params")).get("token-classification"))
+    stored = as_dict(as_dict(config.get("task_specific_params")).get("token-classification"))
     strategy = next((s for s in _STRATEGIES if s == stored.get("aggregation_strategy")), "simple")
     length, stride = (
         f", {name}={stored[name]}" if type(stored.get(name)) is int else ""
@@ -244,14 +238,3 @@ def _tag(config: Mapping[str, Any]) -> list[str]:
         ")",
         'print(tag("Your text"))',
     ]
-
-
-def _read(file: Path) -> dict[str, Any]:
-    try:
-        return _as_dict(json.loads(file.read_text(encoding="utf-8")))
-    except (FileNotFoundError, ValueError, RecursionError):  # A script may publish any text.
-        return {}
-
-
-def _as_dict(value: object) -> dict[str, Any]:
-    return value if isinstance(value, dict) else {}

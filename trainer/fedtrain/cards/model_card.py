@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-from fedtrain.cards import card_code
+from fedtrain.cards import card_code, card_serving
 from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import (
     GUARANTEE_VERSION,
@@ -88,6 +88,7 @@ def write_card(folder: Path, out: Path, origin: TrainingFacts | None, base: str 
         is_adapter=is_adapter,
         history=history,
         code=card_code.choose_code(out, origin.system_prompt if origin else None),
+        serving=card_serving.describe_serving(out),
         is_fine_tuned=(folder / _FINE_TUNING_METRICS).exists() and not manifest.get("accepted"),
     )
     (out / FILE).write_text(card, encoding="utf-8")
@@ -101,11 +102,12 @@ def render_card(
     is_adapter: bool,
     history: Sequence[TrainingRecord] = (),
     code: str | None = None,
+    serving: str | None = None,
     is_fine_tuned: bool = False,
 ) -> str:
     """The card's text. `base` is the base model's name on the Hub and its revision, if known.
     `history` ends with the model's own training, and defaults to what the manifest says. `code`
-    opens the model."""
+    opens the model, and `serving` says how to serve it."""
     name, revision = base
     accepted = manifest.get("last_accepted", {})
     absent = sorted(set(origin.participants) - set(accepted)) if origin and accepted else []
@@ -157,6 +159,8 @@ def render_card(
         lines.append(f"\nOpen it with:\n\n```python\n{code}\n```")
     if code is not None and is_adapter:
         lines.append(_ADAPTER_NOTE)
+    if serving is not None:
+        lines.append(f"\n{serving}")
     if origin is not None and origin.system_prompt:
         # In an indented block, Markdown and HTML in the prompt stay text.
         prompt = [_CONTROL.sub("\ufffd", line) for line in origin.system_prompt.splitlines()]

@@ -19,6 +19,7 @@ __all__ = [
     "RECIPES",
     "RECIPE_FILE",
     "RECIPE_OPTIONS",
+    "SERVING_FILE",
     "UNIT_UNCONFIRMED",
     "RecipeInfo",
     "RecipeOption",
@@ -41,6 +42,10 @@ Images of 0.3.0 cannot, and refuse an unknown role by name, but an unknown optio
 
 RECIPE_FILE = "fedtrain-recipe.json"
 """In an export, the settings with which `fedtrain predict` reads records as the training did."""
+
+SERVING_FILE = "fedtrain-serving.json"
+"""In a model of SFT, what its card must know about the chat template and cannot find out itself:
+`thinksByDefault`, and the `stopToken` that ends an answer if that is not the tokenizer's EOS."""
 
 UNIT_UNCONFIRMED = "PrivacyUnitUnconfirmed"
 """Reason of a task that waits for the owner, because 0.3.0 may have taken sentences for people."""

@@ -9,33 +9,42 @@ from transformers import AutoTokenizer
 
 _FILES = (
     *("tokenizer.json", "tokenizer_config.json", "special_tokens_map.json", "added_tokens.json"),
-    *("vocab.json", "vocab.txt", "merges.txt", "tekken.json", "chat_template.jinja"),
+    *("vocab.json", "vocab.txt", "merges.txt", "tekken.json"),
 )
+_TEMPLATE = "chat_template.jinja"
 _SETTINGS = (
-    *("special_tokens_map", "chat_template", "model_max_length", "model_input_names"),
+    *("special_tokens_map", "model_max_length", "model_input_names"),
     *("padding_side", "truncation_side", "split_special_tokens", "clean_up_tokenization_spaces"),
 )
 
 
 def restore_files(base: Path, out: Path) -> None:
-    """Replace the tokenizer files in `out` with those of `base`, unless the script changed it."""
+    """Replace the tokenizer files in `out` with those of `base`, unless the script changed it.
+
+    A chat template that was added to a base model without one is kept.
+    """
     required = (folder / name for folder in (base, out) for name in _FILES[:2])
-    if not all(map(Path.is_file, required)) or _describe(base) != _describe(out):
+    if not all(map(Path.is_file, required)):
         return
-    for name in _FILES:
+    (original, own_template), (exported, template) = _describe(base), _describe(out)
+    is_added = own_template is None and (out / _TEMPLATE).is_file()
+    if original != exported or (template != own_template and not is_added):
+        return
+    for name in _FILES if is_added else (*_FILES, _TEMPLATE):
         (out / name).unlink(missing_ok=True)
         if (base / name).is_file():
             shutil.copyfile(base / name, out / name)
 
 
-def _describe(folder: Path) -> object:
-    """All that decides how the tokenizer in `folder` encodes and decodes."""
+def _describe(folder: Path) -> tuple[object, object]:
+    """All that decides how the tokenizer in `folder` encodes and decodes, and its chat template."""
     try:
         tokenizer: Any = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
     except (ValueError, ImportError):  # It needs the model's own code, or another library.
         tokenizer = None
     if not hasattr(tokenizer, "backend_tokenizer"):
-        return folder  # What cannot be compared counts as different.
+        return folder, None  # What cannot be compared counts as different.
     # Each call of a tokenizer sets its padding and truncation again.
     steps = json.loads(tokenizer.backend_tokenizer.to_str()) | {"padding": 0, "truncation": 0}
-    return steps, set(tokenizer.all_special_tokens), [getattr(tokenizer, n) for n in _SETTINGS]
+    settings = [getattr(tokenizer, name) for name in _SETTINGS]
+    return (steps, set(tokenizer.all_special_tokens), settings), tokenizer.chat_template

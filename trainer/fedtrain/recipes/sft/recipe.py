@@ -31,6 +31,7 @@ from fedtrain.recipes.sft.prefix import SharedPrefix, find_prefix, plan_sharing
 from fedtrain.recipes.sft.prefix_cache import PrefixCache, can_cache
 from fedtrain.recipes.sft.preview import show_record
 from fedtrain.recipes.sft.questions import Question, is_cut, read_calls, read_question
+from fedtrain.recipes.sft.serving import create_serving_files
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts
 from fedtrain.recipes.sft.tokens import check_tokenizer
@@ -94,6 +95,12 @@ class SFT(Recipe):
         options = {"layers": self.args.lora_layers, "trainable_token_indices": rows}
         task_type = "SEQ_2_SEQ_LM" if has_encoder else "CAUSAL_LM"
         return add_lora(model, tuning, rank, task_type, **options), tokenizer
+
+    def collect_files(self) -> dict[str, str]:
+        files = super().collect_files()
+        if self.has_separate_answers:
+            return files
+        return files | create_serving_files(self.tokenizer, self._stops)
 
     def inspect_model(self) -> None:
         task = read_task()

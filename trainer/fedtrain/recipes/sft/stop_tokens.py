@@ -5,7 +5,9 @@ in the export would not be enough, because PEFT takes an adapter's stop tokens f
 and a conversion for llama.cpp takes EOS from the tokenizer.
 """
 
+import contextlib
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +15,17 @@ import torch
 from torch.nn import functional
 
 from fedtrain.contract import MOUNT, ROOT_ENV, SCHEMA_FILE
+from fedtrain.errors import ContractError
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import read_text
 from fedtrain.log import log
 from fedtrain.participant.global_model import model_errors
+from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.encoding import Tokenizer
+from fedtrain.recipes.data.record_types import UnusableRecord, try_record
+from fedtrain.recipes.sft.messages import Turn
+from fedtrain.recipes.sft.template import MADE_UP_CONVERSATIONS
+from fedtrain.recipes.sft.tokens import ChatTokenizer
 from fedtrain.recipes.training.settings import Tuning
 from fedtrain.supervisor.task_reader import read_task
 
@@ -40,6 +48,21 @@ def export_eos(model: Any, tokenizer: Tokenizer) -> None:
     """Add the tokenizer's EOS token to the generation config, which is exported with the model."""
     if tokenizer.eos_token_id not in (listed := list_stops(model)):
         model.generation_config.eos_token_id = [*listed, tokenizer.eos_token_id]
+
+
+def make_up_answers(tokenizer: Tokenizer, stops: Sequence[int]) -> list[tuple[str, int]]:
+    """The learned text and the stop token of each kind of answer that the template can write."""
+    chat = ChatTokenizer(tokenizer, DataOptions(files=()), stops)
+
+    def write(turns: Sequence[Turn]) -> tuple[str, int]:
+        return chat.write_answer(turns, chat.template.render_prompt(turns[:-1]))
+
+    # An unfit template may serve for plain texts; otherwise, reading the records reports its fault.
+    with contextlib.suppress(ContractError):
+        chat.template.check()
+        answers = (try_record(write, turns) for turns in MADE_UP_CONVERSATIONS)
+        return [answer for answer in answers if not isinstance(answer, UnusableRecord)]
+    return []
 
 
 def choose_trained_rows(

@@ -9,6 +9,7 @@ The exception is an answer with tool calls or reasoning, whose form only the tem
 
 import contextlib
 import functools
+import itertools
 import json
 import random
 import re
@@ -30,6 +31,19 @@ _RESULT = Turn("tool", "MadeUpResult", call_id="MadeUpId1", name="made_up_call")
 _PARAMETERS = {"type": "object", "properties": {"key": {"type": "string", "description": "A key"}}}
 _TOOL = {"name": "made_up_tool", "description": "A tool", "parameters": _PARAMETERS}
 _OFFER = replace(_QUESTION, tools=json.dumps([{"type": "function", "function": _TOOL}]))
+MADE_UP_CONVERSATIONS = (
+    (_QUESTION, _ANSWER),
+    (_QUESTION, replace(_ANSWER, reasoning="MadeUpThought")),
+    (_QUESTION, _CALL),
+)
+"""One for each kind of answer, beginning with a plain one."""
+_PLAIN_FORMAT = r"""{#- The format of fedtrain for a model that came without a chat template. #}
+{%- for message in messages %}
+    {%- set text = message.content or '' %}
+    {%- set ending = eos_token if message.role == 'assistant' else '\n' %}
+    {{- text if text.endswith(ending) else text + ending }}
+{%- endfor %}"""
+"""What `ChatTemplate` writes without a template, for the tools that need one."""
 _REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
 """Templates disagree on the name, so a message gets all of them."""
 _THOUGHT = r"<([\w:]*(?:think|thought)\w*)>"
@@ -89,7 +103,9 @@ class ChatTemplate:
 
     def __init__(self, tokenizer: Tokenizer, *, private: bool = False) -> None:
         self._tokenizer, self._private = tokenizer, private
-        self.source: str = tokenizer.get_chat_template() if tokenizer.chat_template else ""
+        source: str = tokenizer.get_chat_template() if tokenizer.chat_template else ""
+        # An export with the plain format reads records exactly as its training did.
+        self.source = "" if source.endswith(_PLAIN_FORMAT) else source
         self._write_arguments: Callable[[str], object] = json.loads
 
     def render_prompt(self, turns: Sequence[Turn]) -> str:
@@ -289,6 +305,26 @@ class ChatTemplate:
             messages, tokenize=False, add_generation_prompt=prompt, **offered
         )
         return text
+
+
+def find_bos(tokenizer: Tokenizer) -> list[int]:
+    """The tokens that the tokenizer puts before a text."""
+    sample = tokenizer("a", return_special_tokens_mask=True)
+    count = len(list(itertools.takewhile(bool, sample["special_tokens_mask"])))
+    return list(sample["input_ids"][:count])
+
+
+def write_plain_template(tokenizer: Tokenizer) -> str:
+    """A template that gives the tokens with which a model without one is trained, BOS included."""
+    bos = find_bos(tokenizer)
+    if not bos:
+        return _PLAIN_FORMAT
+    start = "".join(tokenizer.convert_ids_to_tokens(bos))
+    encode = functools.partial(tokenizer.encode, add_special_tokens=False)
+    # SentencePiece puts a space before a text, but may leave it out after a special token.
+    if encode(f"{start}a") != bos + encode("a") == encode(f"{start} a"):
+        start += " "
+    return "{{ " + json.dumps(start, ensure_ascii=False) + " }}" + _PLAIN_FORMAT
 
 
 def _refuse_template(problem: str) -> UnusableRecord:

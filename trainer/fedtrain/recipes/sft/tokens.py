@@ -11,7 +11,7 @@ from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord
 from fedtrain.recipes.sft.examples import Example
 from fedtrain.recipes.sft.messages import Turn
-from fedtrain.recipes.sft.template import ChatTemplate
+from fedtrain.recipes.sft.template import ChatTemplate, find_bos
 
 Tokens = tuple[list[int], list[int]]  # the ids of a sequence, and their labels
 
@@ -83,9 +83,7 @@ class ChatTokenizer:
         self._added = {n: token for token, n in tokenizer.get_added_vocab().items()}
         numbers = stops or [tokenizer.eos_token_id]
         self._stops: dict[int, str] = {n: tokenizer.convert_ids_to_tokens(n) for n in numbers}
-        sample = tokenizer("a", return_special_tokens_mask=True)
-        count = len(list(itertools.takewhile(bool, sample["special_tokens_mask"])))
-        self._bos: list[int] = sample["input_ids"][:count]
+        self._bos = find_bos(tokenizer)
 
     def describe(self) -> object:
         """Return everything about the model that the tokens depend on."""

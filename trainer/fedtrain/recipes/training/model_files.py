@@ -6,7 +6,6 @@ because their module loads PEFT.
 
 from typing import Any
 
-from fedtrain.hf.config_files import collect_model_files
 from fedtrain.recipes.training.loading import explain_failure
 from fedtrain.recipes.training.recipe import Recipe
 
@@ -30,7 +29,7 @@ def prepare_files(recipe: Recipe) -> dict[str, str]:
         from transformers.trainer_utils import align_special_tokens
 
         align_special_tokens(model, tokenizer)  # type: ignore[no-untyped-call]
-    return collect_model_files(model, tokenizer)
+    return recipe.collect_files()
 
 
 def _has_same_tokens(model: Any, tokenizer: Any) -> bool:

@@ -10,6 +10,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from fedtrain.hf.config_files import collect_model_files
 from fedtrain.recipes.data import DataOptions, Encoder, TokenDataset
 from fedtrain.recipes.training.activations import configure_checkpointing
 from fedtrain.recipes.training.batches import Batch, Record, Records
@@ -79,6 +80,10 @@ class Recipe(ABC):
         self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
     ) -> tuple[Any, Any]:
         """Return the model to train and its tokenizer. Raises ContractError (ModelUnsupported)."""
+
+    def collect_files(self) -> dict[str, str]:
+        """The texts that are published with the model."""
+        return collect_model_files(self.model, self.tokenizer)
 
     @abstractmethod
     def create_encoder(self, options: DataOptions) -> Encoder: ...

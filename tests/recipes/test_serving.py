@@ -1,0 +1,147 @@
+"""An export of SFT has what a server needs to build the trained prompt, and to stop."""
+
+import json
+
+import pytest
+import tokenizers
+import transformers
+
+from fedtrain.cards.card_serving import describe_serving
+from fedtrain.contract import RECIPE_FILE, SERVING_FILE
+from fedtrain.recipes.sft import recipe
+from fedtrain.recipes.sft.template import ChatTemplate, write_plain_template
+from fedtrain.recipes.sft.thinking import find_default_thinking
+from tests.support.recipes.serving import export_with_card, read_command, save_chat_model
+from tests.support.recipes.sft import Site
+from tests.support.recipes.templates import (
+    CHATML,
+    a_chat,
+    a_chat_tokenizer,
+    an_encoder,
+    encode,
+    list_answers,
+    read_template,
+)
+
+CHAT = a_chat("fever\n", "rest", "cough", "tea", system="Be brief.")
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = Site(tmp_path, monkeypatch)
+    yield site
+    site.exchange.stop()
+
+
+def a_sentencepiece_tokenizer():
+    """As Llama 2's does, it puts a space before a text, but not after a special token."""
+    pieces = ["<unk>", "<s>", "</s>", "▁", "\n", ".", "B", *"abcdefghijklmnopqrstuvwxyz"]
+    backend = tokenizers.Tokenizer(tokenizers.models.BPE({p: n for n, p in enumerate(pieces)}, []))
+    backend.pre_tokenizer = tokenizers.pre_tokenizers.Metaspace(prepend_scheme="first")
+    backend.post_processor = tokenizers.processors.TemplateProcessing(
+        single="<s> $A", special_tokens=[("<s>", 1)]
+    )
+    return transformers.PreTrainedTokenizerFast(
+        tokenizer_object=backend, bos_token="<s>", eos_token="</s>"
+    )
+
+
+def list_trained_prompts(tokenizer):
+    return [prompt for prompt, _ in list_answers(encode(an_encoder(tokenizer), messages=CHAT))]
+
+
+def list_served_prompts(tokenizer):
+    chats = CHAT[:2], CHAT[:4]
+    return [tokenizer.apply_chat_template(c, add_generation_prompt=True).input_ids for c in chats]
+
+
+def an_export(folder, template, facts=None, **config):
+    files = {RECIPE_FILE: {}, "generation_config.json": {}, "config.json": config}
+    for name, content in (files | {SERVING_FILE: facts}).items():
+        (folder / name).write_text(json.dumps(content))
+    if template:
+        (folder / "chat_template.jinja").write_text(template)
+    return folder
+
+
+@pytest.mark.parametrize("kind", ["no BOS", "BOS", "SentencePiece"])
+def test_the_plain_template_gives_the_trained_tokens(kind):
+    tokenizer = a_chat_tokenizer(None, adds_bos=kind == "BOS")
+    if kind == "SentencePiece":
+        tokenizer = a_sentencepiece_tokenizer()
+    trained = list_trained_prompts(tokenizer)
+    tokenizer.chat_template = write_plain_template(tokenizer)
+    assert list_served_prompts(tokenizer) == trained
+
+
+@pytest.mark.thorough
+def test_a_model_without_a_template_is_exported_with_the_plain_one(site):
+    save_chat_model(site, base := a_chat_tokenizer(None, adds_bos=True))
+    exported = transformers.AutoTokenizer.from_pretrained(export_with_card(site))
+    assert list_served_prompts(exported) == list_trained_prompts(base)
+    assert not ChatTemplate(exported).source, "predict reads records as the training did"
+
+
+@pytest.mark.thorough
+def test_a_training_that_began_without_the_plain_template_continues(site):
+    save_chat_model(site, a_chat_tokenizer(None))
+    with site.patch.context() as earlier:  # as versions before 0.6.0 made the initial model
+        earlier.setattr(recipe, "create_serving_files", lambda *_: {})
+        out = export_with_card(site)
+    site.run(task := site.task(steps=1))
+    assert site.update(task).any()
+    assert "/v1/completions" in (out / "README.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("name", "thinks"),
+    [("qwen3", True), ("qwen3_5_nothink", False), ("gemma4", False), ("smollm2", None)],
+)
+def test_a_template_shows_whether_it_thinks(name, thinks):
+    assert find_default_thinking(a_chat_tokenizer(read_template(name))) is thinks
+
+
+@pytest.mark.thorough
+def test_the_card_switches_thinking_off_and_names_the_stop_token(site):
+    tokenizer = a_chat_tokenizer(read_template("qwen3_5_nothink"))
+    save_chat_model(site, tokenizer, "<|im_end|>")
+    out = export_with_card(site)
+    stop = f"tokenizer.ggml.eot_token_id=int:{tokenizer.convert_tokens_to_ids('<|im_end|>')}"
+    assert read_command(out, "llama-server")[-4:] == ["--reasoning", "off", "--override-kv", stop]
+    assert '{"enable_thinking": false}' in read_command(out, "vllm")
+
+
+@pytest.mark.parametrize(
+    ("name", "parser"),
+    [
+        ("qwen2_5", "hermes"),
+        ("qwen3", "hermes"),
+        ("qwen3_5_think", "qwen3_coder"),
+        ("llama3_1", "llama3_json"),
+        ("gemma4", "gemma4"),
+        ("gptoss", "openai"),
+        ("mistral_medium_3_5", "mistral"),
+    ],
+)
+def test_the_card_names_the_parser_for_tool_calls(tmp_path, name, parser):
+    text = describe_serving(an_export(tmp_path, read_template(name)))
+    assert f"--enable-auto-tool-choice --tool-call-parser {parser}\n" in text
+
+
+@pytest.mark.parametrize(
+    ("name", "note"),
+    [("llama3_1", "a date"), ("glm4moe", "for this family"), ("gemma4", "only on request")],
+)
+def test_the_card_says_what_its_commands_cannot_settle(tmp_path, name, note):
+    assert note not in describe_serving(an_export(tmp_path, CHATML))
+    assert note in describe_serving(an_export(tmp_path, read_template(name)))
+
+
+def test_no_text_of_an_export_becomes_a_command(tmp_path):
+    facts = {"thinksByDefault": "INJECTED", "stopToken": "1; INJECTED"}
+    usual = describe_serving(an_export(tmp_path, CHATML))
+    assert describe_serving(an_export(tmp_path, CHATML + "INJECTED", facts)) == usual
+
+
+def test_an_encoder_decoder_model_gets_no_commands(tmp_path):
+    assert describe_serving(an_export(tmp_path, None, is_encoder_decoder=True)) is None

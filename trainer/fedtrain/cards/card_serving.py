@@ -1,0 +1,89 @@
+"""Chooses the commands with which a model card shows how to serve its export.
+
+As in `card_code`, the export's files only select among fixed lines, and supply one integer.
+"""
+
+from pathlib import Path
+
+from fedtrain.cards.export_files import read_object, read_template
+from fedtrain.contract import RECIPE_FILE, SERVING_FILE
+
+_TOOL_PARSERS = (
+    ("<function=", "qwen3_coder"),
+    ("<arg_key>", None),  # The versions of GLM need different parsers.
+    ("<tool_call>", "hermes"),
+    ("<|tool_call>", "gemma4"),
+    ("<|channel|>", "openai"),
+    ("[TOOL_CALLS]", "mistral"),
+    ("ipython", "llama3_json"),
+)
+"""A text by which a template is known, and vLLM's parser for its calls. The first match counts."""
+
+_COMMANDS = """\
+In the folder that `fedtrain export --merge` writes, serve it with vLLM or llama.cpp, and send
+`"temperature": 0` with each request:
+
+```sh
+{vllm}
+
+python convert_hf_to_gguf.py . --outfile model.gguf  # a script of llama.cpp
+{llama}
+```"""
+_NO_TEMPLATE = (
+    "This export has no chat template, so a server's chat API would build another prompt than the "
+    "training did. Use `/v1/completions`, and end the prompt with a line break."
+)
+_UNKNOWN_THINKING = (
+    "llama-server switches thinking on. If this model's template thinks only on request, it was "
+    "trained without, so add `--reasoning off`."
+)
+_UNKNOWN_PARSER = (
+    "For requests with tools, vLLM also needs `--enable-auto-tool-choice` and the "
+    "`--tool-call-parser` for this family of models."
+)
+_DATE = (
+    "The chat template writes a date into the prompt. A server may use today's, so this part of "
+    "the prompt can differ from the training's."
+)
+
+
+def describe_serving(export: Path) -> str | None:
+    """The card's passage on servers, or None unless a recipe has trained a causal model."""
+    is_adapter = (export / "adapter_config.json").exists()
+    config = read_object(export / ("base_config.json" if is_adapter else "config.json"))
+    generates = all((export / name).exists() for name in (RECIPE_FILE, "generation_config.json"))
+    if not generates or config.get("is_encoder_decoder"):
+        return None
+    template, facts = read_template(export), read_object(export / SERVING_FILE)
+    vllm = ["vllm serve . --generation-config vllm"]
+    llama = ["llama-server -m model.gguf --jinja --temp 0 --repeat-penalty 1"]
+    notes = [] if template else [_NO_TEMPLATE]
+
+    thinks = facts.get("thinksByDefault")
+    if thinks is True:
+        vllm.append("""--default-chat-template-kwargs '{"enable_thinking": true}'""")
+        llama.append("--reasoning on")
+    elif thinks is False:
+        vllm.append("""--default-chat-template-kwargs '{"enable_thinking": false}'""")
+        llama.append("--reasoning off")
+    elif "enable_thinking" in template:
+        notes.append(_UNKNOWN_THINKING)
+    if thinks is True and "<think>" in template and "<|im_start|>" in template:
+        vllm.append("--reasoning-parser qwen3")  # or else the reply would begin with the thought
+
+    # llama.cpp does not read the stop tokens of the generation config, as vLLM does.
+    if type(stop := facts.get("stopToken")) is int:
+        llama.append(f"--override-kv tokenizer.ggml.eot_token_id=int:{stop}")
+
+    if parser := next((name for mark, name in _TOOL_PARSERS if mark in template), None):
+        vllm.append(f"--enable-auto-tool-choice --tool-call-parser {parser}")
+    elif "tools" in template:
+        notes.append(_UNKNOWN_PARSER)
+    if "date_string" in template or "strftime_now" in template:
+        notes.append(_DATE)
+
+    commands = _COMMANDS.format(
+        vllm=" \\\n  ".join(vllm),
+        llama=" \\\n  ".join(llama),
+    )
+    return "\n\n".join([commands, *notes])

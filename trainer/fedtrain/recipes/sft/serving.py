@@ -1,0 +1,33 @@
+"""Adds to a model's files what a server needs to build the trained prompt, and to stop."""
+
+import json
+from collections.abc import Sequence
+
+from fedtrain.contract import SERVING_FILE, Role
+from fedtrain.recipes.data.encoding import Tokenizer
+from fedtrain.recipes.sft.stop_tokens import make_up_answers
+from fedtrain.recipes.sft.template import write_plain_template
+from fedtrain.recipes.sft.thinking import find_default_thinking
+from fedtrain.recipes.training.stored_model import read_global_file
+from fedtrain.supervisor.task_reader import read_task
+
+_TEMPLATE_FILE = "chat_template.jinja"
+
+
+def create_serving_files(tokenizer: Tokenizer, stops: Sequence[int]) -> dict[str, str]:
+    """The plain format as a template if there is no other, and the facts for the model card."""
+    files = {}
+    if not tokenizer.chat_template:
+        template, task = write_plain_template(tokenizer), read_task()
+        # A task is refused if the global model lacks its template, as those before 0.6.0 do.
+        if task is None or task.role is Role.INIT or read_global_file(_TEMPLATE_FILE) == template:
+            files[_TEMPLATE_FILE] = template
+    facts: dict[str, object] = {}
+    if (thinks := find_default_thinking(tokenizer)) is not None:
+        facts["thinksByDefault"] = thinks
+    answers = make_up_answers(tokenizer, stops)
+    if answers and (stop := answers[0][1]) != tokenizer.eos_token_id:
+        facts["stopToken"] = stop
+    if facts:
+        files[SERVING_FILE] = json.dumps(facts, indent=2) + "\n"
+    return files
