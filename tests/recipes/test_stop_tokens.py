@@ -9,13 +9,16 @@ import torch
 import transformers
 from safetensors.torch import load_file, save_file
 
+from fedoperator.rounds import old_image
+from fedoperator.rounds.observed import Problem
+from fedtrain.errors import ContractError
 from fedtrain.export import export
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.hf.merge import merge
 from fedtrain.privacy import budget
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.recipes.data import DataOptions, prepare
-from fedtrain.recipes.sft import recipe
+from fedtrain.recipes.sft import recipe, stop_tokens
 from fedtrain.recipes.training.evaluation import measure
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.settings import parse_arguments, read_tuning
@@ -27,6 +30,8 @@ from tests.support.recipes.templates import CHATML, a_chat, a_chat_tokenizer, re
 pytestmark = pytest.mark.thorough
 
 EOS, END, ROWS = 257, 260, 272  # `</s>`, `<|im_end|>`, and the rows of the embeddings
+MARKERS = ("<think>", "</think>", "<tool_call>")
+START, THINK, CALL = 259, 261, 263  # `<|im_start|>`, and the first and the last of the markers
 
 
 @pytest.fixture
@@ -41,7 +46,7 @@ def write(site, rows, name="train.jsonl"):
     (site.data / name).write_text("".join(json.dumps(row) + "\n" for row in rows))
 
 
-def save_base(site, *, stops=(EOS,), untrained=(), tied=False, template=CHATML):
+def save_base(site, *, stops=(EOS,), untrained=(), tied=False, template=CHATML, added=()):
     """`untrained` tokens have the embeddings of the rows that no token uses."""
     torch.manual_seed(0)
     sizes = SIZES | {
@@ -52,10 +57,11 @@ def save_base(site, *, stops=(EOS,), untrained=(), tied=False, template=CHATML):
     }
     config = transformers.LlamaConfig(**sizes, eos_token_id=list(stops), tie_word_embeddings=tied)
     model = transformers.LlamaForCausalLM(config)
+    unused = END + 1 + len(added)
     for layer in (model.lm_head, model.model.embed_tokens):
-        layer.weight.data[[*untrained, *range(END + 1, ROWS)]] = layer.weight.data[-1].clone()
+        layer.weight.data[[*untrained, *range(unused, ROWS)]] = layer.weight.data[-1].clone()
     model.save_pretrained(site.base)
-    a_chat_tokenizer(template).save_pretrained(site.base)
+    a_chat_tokenizer(template, *added).save_pretrained(site.base)
 
 
 def load(site, rank=2, **parameters):
@@ -93,7 +99,7 @@ def answer(model, folder):
         a_chat("fever"), add_generation_prompt=True, return_tensors="pt"
     )
     made = model.generate(
-        **asked, max_new_tokens=9, output_logits=True, return_dict_in_generate=True
+        **asked, max_new_tokens=12, output_logits=True, return_dict_in_generate=True
     )
     tokens = made.sequences[0, asked.input_ids.shape[1] :]
     return tokenizer.decode(tokens), made.logits[-1].softmax(-1)[0, tokens[-1]].item()
@@ -163,6 +169,57 @@ def test_a_training_that_began_without_the_row_keeps_its_tensors(site, capfd):
     site.run(task := site.task(steps=2))
     assert site.update(task).any()
     assert "never trained, and this training's adapter" in "".join(capfd.readouterr())
+
+
+def list_trained_rows(site):
+    config = site.exchange.root / site.exchange.model.path / "adapter_config.json"
+    (rows,) = (json.loads(config.read_text())["trainable_token_indices"] or {"": []}).values()
+    return rows
+
+
+@pytest.mark.parametrize(
+    ("untrained", "rows"),
+    [([], []), ([THINK, CALL], [THINK, CALL]), ([START], []), ([EOS, CALL], [EOS, CALL])],
+)
+def test_lora_trains_the_unlearned_tokens_that_the_template_writes_into_answers(
+    site, untrained, rows
+):
+    save_base(site, untrained=untrained, template=read_template("qwen3"), added=MARKERS)
+    site.begin("--lora")
+    assert list_trained_rows(site) == rows
+
+
+@pytest.mark.parametrize("tied", [False, True])
+def test_lora_learns_an_answer_that_needs_unlearned_tokens(site, tied):
+    options = {"template": read_template("qwen3"), "added": MARKERS, "tied": tied}
+    save_base(site, untrained=[THINK, THINK + 1], **options)
+    out = train(site, "--lora")
+    text, _ = answer(peft.AutoPeftModelForCausalLM.from_pretrained(out), out)
+    assert text == "<think>\n\n</think>\n\nrest</s>"
+
+
+@pytest.mark.parametrize("untrained", [[THINK], [EOS, THINK]])
+def test_an_adapter_keeps_the_rows_with_which_it_began(site, capfd, untrained):
+    save_base(site, untrained=untrained, template=read_template("qwen3"), added=MARKERS)
+    with site.patch.context() as earlier:  # as versions before 0.6.0 made the initial model
+        earlier.setattr(stop_tokens, "make_up_answers", lambda *_: [])
+        site.begin("--lora")
+    assert list_trained_rows(site) == untrained[:-1]
+    site.run(task := site.task(steps=2))
+    assert site.update(task).any()
+    assert "<think> was never trained, and this training's" in "".join(capfd.readouterr())
+
+
+@pytest.mark.parametrize("untrained", [[THINK], [EOS, THINK]])
+def test_an_image_that_lacks_the_rows_is_told_to_upgrade(site, untrained):
+    save_base(site, untrained=untrained, template=read_template("qwen3"), added=MARKERS)
+    site.begin("--lora")
+    rows = {"lm_head": untrained[:-1]} if EOS in untrained else None
+    site.patch.setattr(recipe, "choose_trained_rows", lambda *_: rows)  # as in 0.5.0
+    with pytest.raises(ContractError) as caught:
+        site.run(site.task(steps=2))
+    problem = Problem(reason=caught.value.reason, message=str(caught.value))
+    assert "upgrade" in old_image.explain_failure(problem).message
 
 
 @pytest.mark.release

@@ -1,10 +1,14 @@
 """Recognizes the failure of a task whose image is too old for one of the settings."""
 
+import re
+
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.observed import Problem
 from fedtrain.contract import RECIPE_OPTIONS, name_field
 
 _REFUSAL = ": error: unrecognized arguments: "
+_TOKEN_ROWS = re.compile(r"trainable_tokens[^ ]* is (\[.*\] )?in the global model")
+"""What an image before 0.6.0 says of the rows that SFT trains for the tokens of a template."""
 
 
 def explain_failure(problem: Problem) -> Problem | None:
@@ -12,6 +16,8 @@ def explain_failure(problem: Problem) -> Problem | None:
     refused = {word.partition("=")[0] for word in problem.message.partition(_REFUSAL)[2].split()}
     settings = (name for name, one in RECIPE_OPTIONS.items() if one.name in refused)
     fields = [f"recipe.{name_field(name)}" for name in settings]
+    if problem.reason == "SchemaMismatch" and _TOKEN_ROWS.search(problem.message):
+        fields = ["the token embeddings that this adapter trains"]
     if not fields:
         return None
     message = f"fedtrain is too old for {', '.join(fields)}; upgrade the image or the package"

@@ -91,7 +91,7 @@ class SFT(Recipe):
         export_eos(model, tokenizer)
         if rank is None:
             return model, tokenizer
-        rows = None if self._stops or has_encoder else choose_trained_rows(model, tokenizer, tuning)
+        rows = None if has_encoder else choose_trained_rows(model, tokenizer, tuning, self._stops)
         options = {"layers": self.args.lora_layers, "trainable_token_indices": rows}
         task_type = "SEQ_2_SEQ_LM" if has_encoder else "CAUSAL_LM"
         return add_lora(model, tuning, rank, task_type, **options), tokenizer

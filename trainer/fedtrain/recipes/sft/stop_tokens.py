@@ -6,20 +6,17 @@ and a conversion for llama.cpp takes EOS from the tokenizer.
 """
 
 import contextlib
-import os
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import torch
 from torch.nn import functional
 
-from fedtrain.contract import MOUNT, ROOT_ENV, SCHEMA_FILE
+from fedtrain.contract import SCHEMA_FILE
 from fedtrain.errors import ContractError
-from fedtrain.files.schema import Schema
-from fedtrain.files.tensorfile import read_text
+from fedtrain.files.lora_pairs import CONFIG_FILE
+from fedtrain.files.model_config import parse_object
 from fedtrain.log import log
-from fedtrain.participant.global_model import model_errors
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord, try_record
@@ -27,7 +24,7 @@ from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.template import MADE_UP_CONVERSATIONS
 from fedtrain.recipes.sft.tokens import ChatTokenizer
 from fedtrain.recipes.training.settings import Tuning
-from fedtrain.supervisor.task_reader import read_task
+from fedtrain.recipes.training.stored_model import read_global_file
 
 _TWINS = 0.999
 """The cosine above which the output layer cannot tell two tokens apart. For `<|im_end|>` and its
@@ -66,11 +63,12 @@ def make_up_answers(tokenizer: Tokenizer, stops: Sequence[int]) -> list[tuple[st
 
 
 def choose_trained_rows(
-    model: Any, tokenizer: Tokenizer, tuning: Tuning
+    model: Any, tokenizer: Tokenizer, tuning: Tuning, stops: Sequence[int]
 ) -> dict[str, list[int]] | None:
-    """PEFT's `trainable_token_indices` for a model that has learned none of its stop tokens.
+    """PEFT's `trainable_token_indices` for the tokens that answers need and the model never saw.
 
-    With its output layer frozen, such a model could never prefer EOS to the other unused tokens.
+    With its output layer frozen, the model could never prefer them to the other unused tokens.
+    `stops` is the result of `find_stops`.
     """
     inputs, head = model.get_input_embeddings(), model.get_output_embeddings()
     layers = [inputs, head] if inputs.weight is head.weight else [head]
@@ -78,28 +76,50 @@ def choose_trained_rows(
     targets = tuple(f".{target}" for target in tuning.target_modules)
     if any(f".{names[layer]}".endswith(targets) for layer in layers):
         return None  # LoRA trains the whole layer.
-    if tokenizer.eos_token_id >= len(head.weight):
-        return None
-    problem = f"the base model's EOS token {tokenizer.eos_token} was never trained"
-    if not _can_add_rows():
-        log(
-            f"{problem}, and this training's adapter has no embedding for it, so the model may not "
-            "learn to stop; start a new training to train that embedding"
-        )
-        return None
-    log(f"{problem}, so the adapter trains its embedding too")
-    return {names[layers[0]]: [tokenizer.eos_token_id]}  # PEFT keeps a tied output layer tied.
+    needed = _list_unlearned(head.weight, tokenizer, stops)
+    rows = _keep_initial_rows(needed)
+    for number in needed:
+        is_eos = number == tokenizer.eos_token_id
+        token = f"{'EOS token' if is_eos else 'token'} {tokenizer.convert_ids_to_tokens(number)}"
+        problem = f"the base model's {token} was never trained"
+        if number in rows:
+            log(f"{problem}, so the adapter trains its embedding too")
+        else:
+            log(
+                f"{problem}, and this training's adapter has no embedding for it, so the model may "
+                f"not learn to {'stop' if is_eos else 'write it'}; start a new training to train "
+                "that embedding"
+            )
+    return {names[layers[0]]: rows} if rows else None  # PEFT keeps a tied output layer tied.
 
 
-def _can_add_rows() -> bool:
-    """A training keeps the tensors of its initial model, which an earlier version may have made."""
-    task = read_task()
-    if task is None or task.model is None:
-        return True
-    folder = Path(os.environ.get(ROOT_ENV, MOUNT)) / task.model.path
-    with model_errors(task.model):
-        schema = Schema.from_json(read_text(folder / SCHEMA_FILE))
-    return any("trainable_tokens" in tensor.name for tensor in schema.tensors)
+def _list_unlearned(weight: torch.Tensor, tokenizer: Tokenizer, stops: Sequence[int]) -> list[int]:
+    """EOS if the model has learned no stop token, and the unlearned added tokens of answers."""
+    written = set()
+    for text, _ in make_up_answers(tokenizer, stops):
+        written.update(tokenizer.encode(text, add_special_tokens=False, verbose=False))
+    added = set(tokenizer.get_added_vocab().values()) - {tokenizer.unk_token_id}
+    markers = sorted(number for number in written & added if number < len(weight))
+    trained = _select_trained(weight, markers) if markers else []
+    eos = [] if stops or tokenizer.eos_token_id >= len(weight) else [tokenizer.eos_token_id]
+    return eos + [number for number in markers if number not in (*trained, *eos)]
+
+
+def _keep_initial_rows(needed: list[int]) -> list[int]:
+    """A training keeps the rows of its initial model, if it has one already.
+
+    `READING` cannot tell which those are, because `model.from` states the current one for an
+    adapter that an earlier version has made.
+    """
+    schema = read_global_file(SCHEMA_FILE)
+    if schema is None:
+        return needed
+    if "trainable_tokens" not in schema:  # PEFT's name for the tensor of the rows
+        return []
+    stored = parse_object(read_global_file(CONFIG_FILE) or "").get("trainable_token_indices")
+    if isinstance(stored, dict):
+        stored = next(iter(stored.values()), None)
+    return stored if isinstance(stored, list) else needed
 
 
 def list_stops(model: Any) -> list[int]:
