@@ -1,16 +1,25 @@
 """An export of SFT has what a server needs to build the trained prompt, and to stop."""
 
+import argparse
+import contextlib
 import json
 
 import pytest
 import tokenizers
 import transformers
 
+from fedoperator.api.recipe import Recipe
+from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedtrain.cards.card_code import choose_code
 from fedtrain.cards.card_serving import describe_serving
 from fedtrain.contract import RECIPE_FILE, SERVING_FILE
+from fedtrain.errors import ContractError
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.prediction.models import load_recipe
+from fedtrain.recipes.prediction.settings import read_settings
 from fedtrain.recipes.sft import recipe
 from fedtrain.recipes.sft.template import ChatTemplate, write_plain_template
-from fedtrain.recipes.sft.thinking import find_default_thinking
+from fedtrain.recipes.sft.thinking import apply_thinking, find_default_thinking
 from tests.support.recipes.serving import export_with_card, read_command, save_chat_model
 from tests.support.recipes.sft import Site
 from tests.support.recipes.templates import (
@@ -24,6 +33,8 @@ from tests.support.recipes.templates import (
 )
 
 CHAT = a_chat("fever\n", "rest", "cough", "tea", system="Be brief.")
+NO_FLAGS = dict.fromkeys(["recipe_file", "text", "label", "max_length", "max_new_tokens"])
+NO_FLAGS |= {"system_prompt": None, "column": []}
 
 
 @pytest.fixture
@@ -109,6 +120,51 @@ def test_the_card_switches_thinking_off_and_names_the_stop_token(site):
     stop = f"tokenizer.ggml.eot_token_id=int:{tokenizer.convert_tokens_to_ids('<|im_end|>')}"
     assert read_command(out, "llama-server")[-4:] == ["--reasoning", "off", "--override-kv", stop]
     assert '{"enable_thinking": false}' in read_command(out, "vllm")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("name", "thinking", "flag"),
+    [("qwen3", "Disabled", "off"), ("qwen3_5_nothink", "Enabled", "on")],
+)
+def test_training_prediction_and_card_agree_on_thinking(site, name, thinking, flag):
+    save_chat_model(site, base := a_chat_tokenizer(read_template(name)))
+    out = export_with_card(site, f"--thinking={thinking}")
+    chat, options = a_chat("Your question", "rest"), {"add_generation_prompt": True}
+    wanted = base.apply_chat_template(chat[:1], enable_thinking=flag == "on", **options).input_ids
+    assert wanted != base.apply_chat_template(chat[:1], **options).input_ids
+
+    settings = read_settings(out, argparse.Namespace(**NO_FLAGS))
+    encoder = load_recipe(out, settings, None, bf16=False).create_encoder(DataOptions(files=()))
+    assert list_answers(encode(encoder, messages=chat))[0][0] == wanted
+    with contextlib.chdir(out):
+        exec(choose_code(out).replace("max_new_tokens=256", "max_new_tokens=1"), names := {})
+    assert names["inputs"].input_ids.tolist() == [wanted]
+    assert names["tokenizer"].chat_template == base.chat_template
+    assert read_command(out, "llama-server")[-2:] == ["--reasoning", flag]
+
+
+@pytest.mark.parametrize(
+    ("template", "thinking", "has_encoder"),
+    [
+        (None, "Enabled", False),
+        ("smollm2", "Disabled", False),
+        ("qwen3", "Enabled", True),
+        ("qwen3", "On", False),
+    ],
+)
+def test_thinking_that_would_have_no_effect_is_refused(template, thinking, has_encoder):
+    tokenizer = a_chat_tokenizer(template and read_template(template))
+    with pytest.raises(ContractError, match=r"recipe\.thinking") as caught:
+        apply_thinking(tokenizer, thinking, has_encoder=has_encoder)
+    assert caught.value.reason == "BadRecipe"
+
+
+def test_thinking_reaches_the_settings_of_an_export():
+    arguments = Recipe(name="SFT", data={"files": ["a"]}, thinking="Disabled").build_arguments(
+        None, lora=False
+    )
+    assert RecipeSettings.select(arguments, {}).arguments == ["--thinking=Disabled"]
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from tests.support.releases import unpack_release
 from tests.support.sites.offers import a_consent, an_offer
 
 SETTINGS = {"loraLayers": 10, "shortenPrompts": True, "cachePrefix": True}
-SETTINGS |= {"maxNewTokens": 40, "maxTestRecords": 200}
+SETTINGS |= {"maxNewTokens": 40, "maxTestRecords": 200, "thinking": "Disabled"}
 RELEASED_SITE = """
 import json, sys
 from fedoperator.protocol.offers import InvalidOffer, Offer

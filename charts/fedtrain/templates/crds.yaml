@@ -3445,6 +3445,14 @@ spec:
                     title: text without $( and $$
                     type: string
                     description: System message for conversations that have none of their own.
+                  thinking:
+                    enum:
+                    - Enabled
+                    - Disabled
+                    type: string
+                    description: 'Sets the chat template''s `enable_thinking`, and is refused if the
+                      template ignores that. The model card has the matching flags for servers. Default:
+                      what the template does by itself.'
                   steps:
                     maximum: 10000000
                     minimum: 1
@@ -3631,6 +3639,9 @@ spec:
                 - fieldPath: .cachePrefix
                   messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
                   rule: '!has(self.cachePrefix) || self.name in [''SFT'']'
+                - fieldPath: .thinking
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!has(self.thinking) || self.name in [''SFT'']'
                 - fieldPath: .labels
                   messageExpression: '"%s has no such setting; remove it, or use TextClassification
                     or TokenClassification".format([self.name])'

@@ -224,6 +224,10 @@ class Recipe(Model):
     system_prompt: Annotated[str, Field(max_length=4000, **PLAIN_TEXT)] | None = None
     """System message for conversations that have none of their own."""
 
+    thinking: Literal["Enabled", "Disabled"] | None = None
+    """Sets the chat template's `enable_thinking`, and is refused if the template ignores that. The
+    model card has the matching flags for servers. Default: what the template does by itself."""
+
     steps: Annotated[int, Field(ge=1, le=10_000_000, title="number of steps")] | None = None
     """Optimizer steps of each participant in each round. Default: one epoch."""
 
@@ -364,7 +368,7 @@ class Recipe(Model):
 
     def describe_options(self) -> list[str]:
         """The settings beside the parameters that a reader of the scores needs, if they are set."""
-        names = ("loraLayers", "maxNewTokens", "maxTestRecords", "shortenPrompts")
+        names = ("loraLayers", "maxNewTokens", "maxTestRecords", "shortenPrompts", "thinking")
         return [f"{name} {value}" for name in names if (value := getattr(self, _ATTRIBUTES[name]))]
 
     def check_labels(self, overrides: Sequence[RecipeOverride | None]) -> Iterator[tuple[str, str]]:

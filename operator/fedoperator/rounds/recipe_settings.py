@@ -15,7 +15,7 @@ from fedtrain.contract import DOCUMENT_ROLE
 
 _OPTIONS = (
     *("--column", "--label-map", "--encoding"),
-    *("--system-prompt", "--max-new-tokens", "--shorten-prompts"),
+    *("--system-prompt", "--max-new-tokens", "--shorten-prompts", "--thinking"),
 )
 _PEOPLE = ("--column=patient=", f"--column={DOCUMENT_ROLE}=")
 _PARAMETERS = ("maxLength", "quantization")

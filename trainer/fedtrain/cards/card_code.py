@@ -10,7 +10,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from fedtrain.cards.export_files import as_dict, list_arguments, read_object, read_template
+from fedtrain.cards.export_files import (
+    as_dict,
+    list_arguments,
+    read_object,
+    read_template,
+    read_thinking,
+)
 from fedtrain.contract import HEAD_CONFIG_FILE, RECIPE_FILE, RECIPES, choose_answer_length
 
 _FOLDER = 'folder = "."  # the folder of this card'
@@ -69,7 +75,7 @@ saved = {saved}
 _CHAT = """\
 messages = [{system}{{"role": "user", "content": "Your question"}}]
 inputs = tokenizer.apply_chat_template(
-    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"{thinking}
 )"""
 _PROMPT = 'inputs = tokenizer({text}, return_tensors="pt", return_token_type_ids=False)'
 _ROOM = """\
@@ -204,7 +210,9 @@ def _define_system(prompt: str | None) -> list[str]:
 def _build_prompt(export: Path, system_prompt: str | None) -> list[str]:
     if read_template(export):
         system = '{"role": "system", "content": system}, ' if system_prompt else ""
-        prompt = _CHAT.format(system=system)
+        thinks = read_thinking(export)
+        thinking = "" if thinks is None else f",\n    enable_thinking={thinks}"
+        prompt = _CHAT.format(system=system, thinking=thinking)
     else:  # Without a template, the recipe ends each message with a line break.
         text = r'"Your text\n"' if (export / RECIPE_FILE).exists() else '"Your text"'
         prompt = _PROMPT.format(text=r'system + "\nYour text\n"' if system_prompt else text)

@@ -5,7 +5,7 @@ As in `card_code`, the export's files only select among fixed lines, and supply 
 
 from pathlib import Path
 
-from fedtrain.cards.export_files import read_object, read_template
+from fedtrain.cards.export_files import read_object, read_template, read_thinking
 from fedtrain.contract import RECIPE_FILE, SERVING_FILE
 
 _TOOL_PARSERS = (
@@ -59,7 +59,9 @@ def describe_serving(export: Path) -> str | None:
     llama = ["llama-server -m model.gguf --jinja --temp 0 --repeat-penalty 1"]
     notes = [] if template else [_NO_TEMPLATE]
 
-    thinks = facts.get("thinksByDefault")
+    thinks = read_thinking(export)
+    if thinks is None:
+        thinks = facts.get("thinksByDefault")
     if thinks is True:
         vllm.append("""--default-chat-template-kwargs '{"enable_thinking": true}'""")
         llama.append("--reasoning on")

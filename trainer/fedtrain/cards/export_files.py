@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import RECIPE_FILE
+from fedtrain.contract import RECIPE_FILE, RECIPE_OPTIONS, THINKING
 
 
 def read_object(file: Path) -> dict[str, Any]:
@@ -22,6 +22,12 @@ def list_arguments(export: Path) -> list[str]:
     """The arguments with which the recipe read its records."""
     words = read_object(export / RECIPE_FILE).get("arguments")
     return list(map(str, words)) if isinstance(words, list) else []
+
+
+def read_thinking(export: Path) -> bool | None:
+    """The value of `enable_thinking`, if the recipe has set it."""
+    option, words = RECIPE_OPTIONS["thinking"], list_arguments(export)
+    return next((on for name, on in THINKING.items() if option.write(name)[0] in words), None)
 
 
 def read_template(export: Path) -> str:

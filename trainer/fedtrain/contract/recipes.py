@@ -20,6 +20,7 @@ __all__ = [
     "RECIPE_FILE",
     "RECIPE_OPTIONS",
     "SERVING_FILE",
+    "THINKING",
     "UNIT_UNCONFIRMED",
     "RecipeInfo",
     "RecipeOption",
@@ -42,6 +43,9 @@ Images of 0.3.0 cannot, and refuse an unknown role by name, but an unknown optio
 
 RECIPE_FILE = "fedtrain-recipe.json"
 """In an export, the settings with which `fedtrain predict` reads records as the training did."""
+
+THINKING: Mapping[str, bool] = {"Enabled": True, "Disabled": False}
+"""A value of `recipe.thinking` → that of the chat template's `enable_thinking`."""
 
 SERVING_FILE = "fedtrain-serving.json"
 """In a model of SFT, what its card must know about the chat template and cannot find out itself:
@@ -184,6 +188,7 @@ RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
     "cachePrefix": RecipeOption("--cache-prefix", "flag", offer_version=4),
     "encoding": RecipeOption("--encoding", "text", offer_version=4),
     "headStart": RecipeOption("--head-start", "flag", offer_version=5),
+    "thinking": RecipeOption("--thinking", "text", offer_version=5),
 }
 """The settings that travel as arguments. All others are parameters."""
 
@@ -333,6 +338,7 @@ RECIPES: Mapping[str, RecipeInfo] = {
             "maxNewTokens": None,
             "maxTestRecords": None,
             "cachePrefix": False,
+            "thinking": None,
         },
         learning_rates={"all": 2e-5, "lora": 2e-4},
         shared_noise_rates={"all": 1e-4, "lora": 2e-3},

@@ -11,6 +11,7 @@ from transformers import AutoConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
 from fedtrain.contract import TOOL_CALL_METRIC, Role
+from fedtrain.hf.config_files import collect_model_files
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.data.counts import NOTABLE_SHARE
 from fedtrain.recipes.sft.answers import AnswerScorer, describe_empty, select_tests
@@ -34,6 +35,7 @@ from fedtrain.recipes.sft.questions import Question, is_cut, read_calls, read_qu
 from fedtrain.recipes.sft.serving import create_serving_files
 from fedtrain.recipes.sft.stop_tokens import choose_trained_rows, export_eos, find_stops
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts
+from fedtrain.recipes.sft.thinking import apply_thinking
 from fedtrain.recipes.sft.tokens import check_tokenizer
 from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import (
@@ -87,6 +89,8 @@ class SFT(Recipe):
         if missing:
             raise unsupported_error(f"has no weights for {min(missing)}", _KIND)
         check_tokenizer(tokenizer)
+        self._exported_tokenizer = tokenizer  # A later training may choose another `thinking`.
+        tokenizer = apply_thinking(tokenizer, self.args.thinking, has_encoder=has_encoder)
         self._stops = find_stops(model, tokenizer)
         export_eos(model, tokenizer)
         if rank is None:
@@ -97,10 +101,10 @@ class SFT(Recipe):
         return add_lora(model, tuning, rank, task_type, **options), tokenizer
 
     def collect_files(self) -> dict[str, str]:
-        files = super().collect_files()
+        files = collect_model_files(self.model, self._exported_tokenizer)
         if self.has_separate_answers:
             return files
-        return files | create_serving_files(self.tokenizer, self._stops)
+        return files | create_serving_files(self._exported_tokenizer, self._stops)
 
     def inspect_model(self) -> None:
         task = read_task()

@@ -1,15 +1,32 @@
-"""Finds out what a chat template does with its variable `enable_thinking`."""
+"""Sets the variable `enable_thinking` of a chat template, and finds out what it is by default."""
 
 import copy
 
+from fedtrain.contract import THINKING
+from fedtrain.errors import ContractError
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.template import ChatTemplate
 
 
+def apply_thinking(tokenizer: Tokenizer, thinking: str | None, *, has_encoder: bool) -> Tokenizer:
+    """The tokenizer that renders prompts as `recipe.thinking` says. Raises ContractError."""
+    if thinking is None:
+        return tokenizer
+    if thinking not in THINKING:
+        problem = f"{thinking!r} is not one of {', '.join(THINKING)}"
+        raise ContractError("BadRecipe", f"recipe.thinking: {problem}")
+    ChatTemplate(tokenizer).check()
+    on, off = _make_up_prompts(tokenizer)
+    if on == off or has_encoder:  # The recipe gives an encoder its text without a template.
+        problem = "the base model has no chat template that reads enable_thinking"
+        raise ContractError("BadRecipe", f"recipe.thinking: {problem}; remove the field")
+    return _set_variable(tokenizer, THINKING[thinking])
+
+
 def find_default_thinking(tokenizer: Tokenizer) -> bool | None:
     """The value that the template assumes, or None if no single value gives its usual prompt."""
-    on, off = (_make_up_prompt(_set_variable(tokenizer, value)) for value in (True, False))
+    on, off = _make_up_prompts(tokenizer)
     if on == off:
         return None
     return {on: True, off: False}.get(_make_up_prompt(tokenizer))
@@ -24,6 +41,11 @@ def _set_variable(tokenizer: Tokenizer, thinks: bool) -> Tokenizer:
     elif ChatTemplate(tokenizer).source:
         changed.chat_template = line + source
     return changed
+
+
+def _make_up_prompts(tokenizer: Tokenizer) -> list[str | None]:
+    """The same prompt with thinking and without."""
+    return [_make_up_prompt(_set_variable(tokenizer, thinks)) for thinks in (True, False)]
 
 
 def _make_up_prompt(tokenizer: Tokenizer) -> str | None:

@@ -16,6 +16,7 @@ _SETTINGS = {
     "maxNewTokens": "It generates answers of up to {} tokens for your test records, to score them.",
     "maxTestRecords": "It evaluates at most {} of your records.",
     "cachePrefix": "It computes the system prompt once in a step, which does not affect privacy.",
+    "thinking": "It sets the model's thinking to {} in each prompt.",
     "headStart": "It also trains between tasks, while it waits for the next global model.",
 }
 _NO_HEAD_START = "That applies only once your agent runs with --resident (site.resident in Helm)."
