@@ -11,7 +11,6 @@ from transformers import AutoConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
 from fedtrain.contract import TOOL_CALL_METRIC, Role
-from fedtrain.hf.config_files import collect_model_files
 from fedtrain.recipes.data import IGNORED, DataOptions
 from fedtrain.recipes.data.counts import NOTABLE_SHARE
 from fedtrain.recipes.sft.answers import AnswerScorer, describe_empty, select_tests
@@ -100,11 +99,11 @@ class SFT(Recipe):
         task_type = "SEQ_2_SEQ_LM" if has_encoder else "CAUSAL_LM"
         return add_lora(model, tuning, rank, task_type, **options), tokenizer
 
-    def collect_files(self) -> dict[str, str]:
-        files = collect_model_files(self.model, self._exported_tokenizer)
+    def prepare_export(self) -> tuple[Any, dict[str, str]]:
+        tokenizer = self._exported_tokenizer
         if self.has_separate_answers:
-            return files
-        return files | create_serving_files(self._exported_tokenizer, self._stops)
+            return tokenizer, {}
+        return tokenizer, create_serving_files(tokenizer, self._stops)
 
     def inspect_model(self) -> None:
         task = read_task()

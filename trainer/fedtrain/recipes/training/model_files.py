@@ -6,6 +6,7 @@ because their module loads PEFT.
 
 from typing import Any
 
+from fedtrain.hf.config_files import collect_model_files
 from fedtrain.recipes.training.loading import explain_failure
 from fedtrain.recipes.training.recipe import Recipe
 
@@ -29,7 +30,8 @@ def prepare_files(recipe: Recipe) -> dict[str, str]:
         from transformers.trainer_utils import align_special_tokens
 
         align_special_tokens(model, tokenizer)  # type: ignore[no-untyped-call]
-    return recipe.collect_files()
+    exported, further = recipe.prepare_export()
+    return collect_model_files(model, exported) | further
 
 
 def _has_same_tokens(model: Any, tokenizer: Any) -> bool:

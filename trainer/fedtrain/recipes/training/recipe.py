@@ -10,7 +10,6 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from fedtrain.hf.config_files import collect_model_files
 from fedtrain.recipes.data import DataOptions, Encoder, TokenDataset
 from fedtrain.recipes.training.activations import configure_checkpointing
 from fedtrain.recipes.training.batches import Batch, Record, Records
@@ -81,9 +80,9 @@ class Recipe(ABC):
     ) -> tuple[Any, Any]:
         """Return the model to train and its tokenizer. Raises ContractError (ModelUnsupported)."""
 
-    def collect_files(self) -> dict[str, str]:
-        """The texts that are published with the model."""
-        return collect_model_files(self.model, self.tokenizer)
+    def prepare_export(self) -> tuple[Any, dict[str, str]]:
+        """The tokenizer that is published with the model, and any further texts."""
+        return self.tokenizer, {}
 
     @abstractmethod
     def create_encoder(self, options: DataOptions) -> Encoder: ...
