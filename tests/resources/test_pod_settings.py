@@ -276,11 +276,16 @@ def test_a_training_that_a_released_operator_started_keeps_its_jobs(tmp_path):
     )
     defaults = CHART.replace(image_pull_secrets=[])
     before = json.loads(released)
-    # The only difference: a recipe now makes its initial model without the data.
+    # There are two differences. A recipe now makes its initial model without the data.
     pod = before[0]["init"]["spec"]["template"]["spec"]
     (container,) = pod["containers"]
     for entries in (pod["volumes"], container["volumeMounts"], container["env"]):
         (data,) = (one for one in entries if one["name"] in ("data", "FEDTRAIN_DATA"))
         entries.remove(data)
+    # And a hub is ready only once it listens, which is in no hash, and so replaces no pod.
+    probe = {"tcpSocket": {"port": 7448}, "periodSeconds": 1, "failureThreshold": 3600}
+    for job in (jobs_by_role["prepare"] for jobs_by_role in before):
+        if job["metadata"]["labels"].get("fedtrain.dev/resident"):
+            job["spec"]["template"]["spec"]["containers"][0]["startupProbe"] = probe
     for document, expected in zip(documents, before, strict=True):
         assert build_jobs(document, defaults) == expected
