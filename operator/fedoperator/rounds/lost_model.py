@@ -1,6 +1,6 @@
 """Blocks a training whose global model is lost, and keeps that from counting against anybody.
 
-The operator cannot see the exchange volume, so it goes by what all tasks that read the model say.
+The operator cannot see the exchange volume, so it goes by what the tasks that read the model say.
 One participant alone may have a broken mount or a faulty site, and its failures count as usual.
 """
 

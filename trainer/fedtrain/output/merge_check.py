@@ -1,9 +1,9 @@
 """Estimates the memory of a merge that is too large to try; see `fedtrain.hf.merge`."""
 
 import resource
-import sys
 from pathlib import Path
 
+from fedtrain.common.job_log import read_max_rss
 from fedtrain.common.limits import read_memory_limit
 from fedtrain.hf.merge_method import choose_method
 
@@ -19,5 +19,4 @@ def find_shortage(model: Path, weights: Path) -> tuple[int, int] | None:
 
 
 def _measure_libraries() -> int:
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak if sys.platform == "darwin" else peak * 1024
+    return read_max_rss(resource.RUSAGE_SELF)

@@ -76,7 +76,7 @@ class OperatorMetrics:
         )
         self._writes = prometheus_client.Counter(
             "fedtrain_operator_writes_total",
-            "Writes to the API server for trainings: record, status, create, delete or event.",
+            "API server writes for trainings: record, status, create, delete, event or annotate.",
             ["what"],
             registry=registry,
         )

@@ -116,10 +116,12 @@ def _follow(
     # After a restore to before the count, another probe would draw a second one. The token is drawn
     # whatever the outcome, because the gateway sees that it changes.
     problem = agent.renew_token() or problem
-    task, reason = offer.task, None if problem is None else problem.reason
+    task = offer.task
+    reason = None if problem is None else problem.reason
     about = {"training": task.training, "uid": task.uid, "participant": task.participant}
     log.append(agent.folder.root, "readiness", {**about, "ready": reason is None, "reason": reason})
-    run.passed, run.failure = problem is None, [] if problem is None else [_explain(problem)]
+    run.passed = problem is None
+    run.failure = [] if problem is None else [_explain(problem)]
     if problem is not None:
         run.failures += 1
         wait = backoff.delay(run.failures, _FIRST_WAIT, _LONGEST_WAIT)

@@ -1,8 +1,9 @@
 """Notices that a site's folder was restored to before something that its gateway has heard.
 
-The site draws a random token for each result, refusal, withdrawal and change of a consent, and the
-gateway returns the last one that it has got. A token that the folder lacks is from a future that
-was lost. Unlike the log's digest or length, it says nothing about what has happened at the site.
+The site draws a random token for each result, refusal, withdrawal, readiness probe and change of a
+consent, and the gateway returns the last one that it has got. If the folder lacks that token, it
+is older than what the gateway has heard. Unlike the log's digest or length, a token says nothing
+about what has happened at the site.
 """
 
 import contextlib
