@@ -190,12 +190,13 @@ def test_all_ranks_stop_before_the_first_step(study):
 def test_a_consent_that_was_not_told_of_probes_gets_the_answer_without_one(study):
     """As one of 0.5.0, which has no spec.shown.probes."""
     study.join(40)
-    with study.agent.pause():
-        study.allow()
-        file = study.agent.out / "consents" / f"{NAME}.yaml"
-        document = yaml.safe_load(file.read_text())
-        del document["spec"]["shown"]["probes"]
-        file.write_text(yaml.safe_dump(document))
+    study.agent.stop()
+    study.allow()
+    file = study.agent.out / "consents" / f"{NAME}.yaml"
+    document = yaml.safe_load(file.read_text())
+    del document["spec"]["shown"]["probes"]
+    file.write_text(yaml.safe_dump(document))
+    study.agent.start(DATA=str(study.data))
     study.await_answer(True)
     assert not read_entries(study.agent.out, "task")
     assert study.read_ledger().is_new
