@@ -28,7 +28,8 @@ from tests.support.sites.privacy_limits import offer
 
 __all__ = ["site"]
 
-pytestmark = pytest.mark.promise
+# A backup is taken while the agent is paused, and SIGSTOP does not reach a forked agent.
+pytestmark = [pytest.mark.promise, pytest.mark.real_python]
 
 LOST = "f" * 32
 NEXT_UID = "5f0c1d2e-0000-4000-8000-000000000000"
