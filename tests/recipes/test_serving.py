@@ -14,10 +14,12 @@ from fedtrain.cards.card_code import choose_code
 from fedtrain.cards.card_serving import describe_serving
 from fedtrain.contract import RECIPE_FILE, SERVING_FILE
 from fedtrain.errors import ContractError
+from fedtrain.files import model_config
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.prediction.models import load_recipe
 from fedtrain.recipes.prediction.settings import read_settings
 from fedtrain.recipes.sft import recipe
+from fedtrain.recipes.sft.serving import create_serving_files
 from fedtrain.recipes.sft.template import ChatTemplate, write_plain_template
 from fedtrain.recipes.sft.thinking import apply_thinking, find_default_thinking
 from tests.support.recipes.serving import export_with_card, read_command, save_chat_model
@@ -191,6 +193,27 @@ def test_the_card_names_the_parser_for_tool_calls(tmp_path, name, parser):
 def test_the_card_says_what_its_commands_cannot_settle(tmp_path, name, note):
     assert note not in describe_serving(an_export(tmp_path, CHATML))
     assert note in describe_serving(an_export(tmp_path, read_template(name)))
+
+
+@pytest.mark.parametrize(
+    ("template", "advice"),
+    [
+        (read_template("qwen3"), "--reasoning-parser qwen3"),
+        (read_template("deepseek_r1_distill"), "the `--reasoning-parser` for this family"),
+        # As SmolLM3's does, this one thinks by default, but writes no thought into a plain answer.
+        ("{% if enable_thinking is false %}No <think>{% endif %}" + CHATML, None),
+    ],
+    ids=["on request", "always", "no empty thought"],
+)
+def test_only_a_model_that_ends_its_thought_gets_a_reasoning_parser(tmp_path, template, advice):
+    tokenizer = a_chat_tokenizer(template)
+    files = create_serving_files(tokenizer, [tokenizer.eos_token_id])
+    text = describe_serving(an_export(tmp_path, template, json.loads(files[SERVING_FILE])))
+    assert advice in text if advice else "--reasoning-parser" not in text
+
+
+def test_an_imported_export_keeps_what_servers_need(tmp_path):
+    assert SERVING_FILE in model_config.read_from_checkpoint(an_export(tmp_path, CHATML, {}))
 
 
 def test_no_text_of_an_export_becomes_a_command(tmp_path):

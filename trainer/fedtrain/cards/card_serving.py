@@ -9,6 +9,8 @@ from fedtrain.cards.export_files import read_object, read_template, read_thinkin
 from fedtrain.contract import RECIPE_FILE, SERVING_FILE
 
 _TOOL_PARSERS = (
+    ("<seed:tool_call>", "seed_oss"),
+    ("<|header_start|>", None),  # Llama 4's parser needs another template.
     ("<function=", "qwen3_coder"),
     ("<arg_key>", None),  # The versions of GLM need different parsers.
     ("<tool_call>", "hermes"),
@@ -41,6 +43,10 @@ _UNKNOWN_PARSER = (
     "For requests with tools, vLLM also needs `--enable-auto-tool-choice` and the "
     "`--tool-call-parser` for this family of models."
 )
+_UNKNOWN_REASONING = (
+    "This model writes `</think>` before each reply, so vLLM also needs the `--reasoning-parser` "
+    "for this family of models."
+)
 _DATE = (
     "The chat template writes a date into the prompt. A server may use today's, so this part of "
     "the prompt can differ from the training's."
@@ -70,8 +76,12 @@ def describe_serving(export: Path) -> str | None:
         llama.append("--reasoning off")
     elif "enable_thinking" in template:
         notes.append(_UNKNOWN_THINKING)
-    if thinks is True and "<think>" in template and "<|im_start|>" in template:
-        vllm.append("--reasoning-parser qwen3")  # or else the reply would begin with the thought
+    # Without a parser, the reply begins with the thought. With one, a reply without any is empty.
+    if facts.get("endsThought") is True and thinks is not False:
+        if thinks is True and "<|im_start|>" in template:
+            vllm.append("--reasoning-parser qwen3")
+        else:
+            notes.append(_UNKNOWN_REASONING)
 
     # llama.cpp does not read the stop tokens of the generation config, as vLLM does.
     if type(stop := facts.get("stopToken")) is int:

@@ -49,7 +49,8 @@ THINKING: Mapping[str, bool] = {"Enabled": True, "Disabled": False}
 
 SERVING_FILE = "fedtrain-serving.json"
 """In a model of SFT, what its card must know about the chat template and cannot find out itself:
-`thinksByDefault`, and the `stopToken` that ends an answer if that is not the tokenizer's EOS."""
+`thinksByDefault`, the `stopToken` that ends an answer if that is not the tokenizer's EOS, and
+`endsThought` if even a plain answer has `</think>` while thinking is on."""
 
 UNIT_UNCONFIRMED = "PrivacyUnitUnconfirmed"
 """Reason of a task that waits for the owner, because 0.3.0 may have taken sentences for people."""

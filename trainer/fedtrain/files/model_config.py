@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE
+from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE, SERVING_FILE
 from fedtrain.files import git_lfs
 from fedtrain.files.tensorfile import TensorFileError, read_text
 
@@ -26,6 +26,7 @@ WELL_KNOWN = (
     "base_config.json",
     "chat_template.jinja",
     "config.json",
+    SERVING_FILE,
     "generation_config.json",
     "head_config.json",
     "merges.txt",

@@ -7,7 +7,7 @@ from fedtrain.contract import SERVING_FILE, Role
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.sft.stop_tokens import make_up_answers
 from fedtrain.recipes.sft.template import write_plain_template
-from fedtrain.recipes.sft.thinking import find_default_thinking
+from fedtrain.recipes.sft.thinking import find_default_thinking, switch_thinking_on
 from fedtrain.recipes.training.stored_model import read_global_file
 from fedtrain.supervisor.task_reader import read_task
 
@@ -28,6 +28,9 @@ def create_serving_files(tokenizer: Tokenizer, stops: Sequence[int]) -> dict[str
     answers = make_up_answers(tokenizer, stops)
     if answers and (stop := answers[0][1]) != tokenizer.eos_token_id:
         facts["stopToken"] = stop
+    thoughtful = make_up_answers(switch_thinking_on(tokenizer), stops)
+    if thoughtful and "</think>" in thoughtful[0][0]:
+        facts["endsThought"] = True
     if facts:
         files[SERVING_FILE] = json.dumps(facts, indent=2) + "\n"
     return files

@@ -32,6 +32,11 @@ def find_default_thinking(tokenizer: Tokenizer) -> bool | None:
     return {on: True, off: False}.get(_make_up_prompt(tokenizer))
 
 
+def switch_thinking_on(tokenizer: Tokenizer) -> Tokenizer:
+    """A copy of the tokenizer that thinks, if its template lets anybody choose."""
+    return _set_variable(tokenizer, thinks=True)
+
+
 def _set_variable(tokenizer: Tokenizer, thinks: bool) -> Tokenizer:
     """A copy of the tokenizer whose templates always get this value."""
     line = f"{{% set enable_thinking = {thinks} %}}\n"  # Jinja drops the line break.
