@@ -12,6 +12,7 @@ from fedtrain.contract import TOOL_CALL_METRIC
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.sft.calls import count_right
 from fedtrain.recipes.sft.questions import read_calls
+from tests.support.recipes.prediction import publish
 from tests.support.recipes.sft import SIZES, Site
 from tests.support.recipes.templates import a_chat_tokenizer, an_encoder, encode, read_template
 
@@ -63,6 +64,13 @@ def test_a_call_has_its_name_and_arguments_but_no_other_text(name, stops, first,
         assert found == [city]
 
 
+def test_a_text_after_the_calls_is_not_mistaken_for_an_argument():
+    turns = a_conversation(a_calling_turn("Bern", "Oslo", content="Bern"))
+    first, second = show_calls("gemma4", turns, "<turn|>")
+    assert "get_weather" in first
+    assert "Bern" not in second
+
+
 def test_a_call_that_is_cut_is_wrong_and_a_marked_one_does_not_count():
     turns = a_conversation(a_calling_turn("Bern", "x" * 900), a_calling_turn("Rome"))
     assert [bool(text) for text in show_calls("qwen2_5", turns, max_length=600)] == [1, 0, 0]
@@ -93,6 +101,17 @@ def write_calls(path, cities, end=None):
     """`cities` has the argument for each question."""
     chats = [a_conversation(a_calling_turn(cities[ask]), question=ask)[:end] for ask in cities]
     path.write_text("".join(json.dumps({"messages": chat}) + "\n" for chat in chats))
+
+
+@pytest.mark.thorough
+def test_predict_prints_the_score(tmp_path, monkeypatch, predict):
+    tokenizer, site = a_chat_tokenizer(TEMPLATE), Site(tmp_path, monkeypatch)
+    config = transformers.LlamaConfig(**SIZES | {"vocab_size": len(tokenizer)})
+    transformers.LlamaForCausalLM(config).save_pretrained(site.base)
+    tokenizer.save_pretrained(site.base)
+    publish(site, "--max-new-tokens=2")
+    write_calls(site.data / "new.jsonl", {"111": "A"})
+    assert f"{TOOL_CALL_METRIC} 0" in predict(site.out, site.data / "new.jsonl").err
 
 
 @pytest.mark.promise

@@ -142,7 +142,9 @@ def test_a_second_system_prompt_is_named(tmp_path):
 @pytest.mark.parametrize("name", ["a.jsonl", "a.csv", "a.parquet", "a.xlsx"])
 def test_an_unread_column_of_tools_reasoning_or_media_gets_a_warning(tmp_path, name):
     columns = ["tool_defs", "functions", "reasoning", "Complex_CoT", "imageUrl", "audios"]
-    record = {"prompt": "a", "completion": "b", "renal_function": "c"} | dict.fromkeys(columns, "d")
+    columns += ["availableTools", "chainOfThought", "inputImage"]
+    record = {"prompt": "a", "completion": "b", "renal_function": "c", "stool": "c"}
+    record |= dict.fromkeys(columns, "d")
     if name != "a.jsonl":
         kind = {"xlsx": "excel"}.get(name[2:], name[2:])
         getattr(pd.DataFrame([record] * 3), f"to_{kind}")(tmp_path / name, index=False)
@@ -165,6 +167,8 @@ def test_arguments_are_read_under_their_other_names(tmp_path, key, write):
     expected = Reading(tmp_path, a_call(arguments=arguments)).texts
     assert Reading(tmp_path, a_call(**{key: write(arguments)})).texts == expected
     assert '{"orderId": 7}' in expected[0]
+    beside_empty = Reading(tmp_path, a_call(**{"arguments": write({}), key: write(arguments)}))
+    assert (beside_empty.texts, beside_empty.told) == (expected, "")
 
 
 def test_functions_are_tools_and_calls_without_any_get_a_warning(tmp_path):
@@ -178,6 +182,7 @@ MISREAD = {
     "arguments": a_call(payload={"id": 7}),
     "placeholder": {"messages": a_chat("Is <image> red?", "Yes."), "images": ["a.png"]},
     "a placeholder": {"messages": a_chat("<image>\nIs it red?", "Yes."), "file": "a.png"},
+    "for an image": {"messages": a_chat("Picture 1: <img>a.jpg</img>\nIs it red?", "Yes.")},
     "has a placeholder": {
         "messages": [{"role": "user", "content": "<audio>", "audio": "a"}, ANSWER]
     },

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from fedtrain.contract import TOOL_CALL_METRIC
 from fedtrain.recipes.data import DataOptions, Encoded, Row
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.json_files import ANSWER_ROLES
@@ -65,7 +66,8 @@ class Predictor(ABC):
     def compute_scores(self) -> dict[str, float]:
         metrics = self._recipe.summarize(self._sums, self.scored)
         scores: dict[str, float] = metrics["counts"].compute_scores()
-        return scores | {name: metrics[name] for name in ("loss",) if name in metrics}
+        further = metrics.keys() & {"loss", TOOL_CALL_METRIC}
+        return scores | {name: metrics[name] for name in further}
 
 
 def _make_record(encoded: Encoded) -> Record:

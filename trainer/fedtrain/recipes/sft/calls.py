@@ -50,6 +50,9 @@ def _find_bounds(chat: ChatTokenizer, turns: Sequence[Turn], answer: Answer) -> 
         ids, _ = chat.tokenize_answer(text[:characters])
         return _count_common(ids, answer.ids)
 
+    # The text may name the tool, and an argument may repeat the text.
+    has_text = bool(said) and said in text
+    is_said_first = has_text and text.index(said) <= text.find(turn.calls[0].name)
     position = 0
     for count, call in enumerate(turn.calls):
         shorter = [*before, replace(turn, calls=turn.calls[:count])]
@@ -59,11 +62,10 @@ def _find_bounds(chat: ChatTokenizer, turns: Sequence[Turn], answer: Answer) -> 
         else:
             position = max(position, _count_common(written[0], text))
         # Some templates mark the text before a call otherwise than a final answer.
-        lead = text[position : text.rfind(call.name)]
-        if not count and said and said in lead and said not in text[:position]:
-            position += lead.index(said) + len(said)
+        if not count and is_said_first:
+            position = max(position, text.index(said) + len(said))
         yield count_tokens(position)
-    is_followed = said and said not in text[:position] and text.rstrip().endswith(said)
+    is_followed = has_text and not is_said_first
     yield count_tokens(text.rindex(said)) if is_followed else len(answer.ids) + 1
 
 

@@ -308,7 +308,7 @@ def _list_functions(
     def read_object(value: object) -> dict[str, object]:
         if not isinstance(value, dict):
             raise UnusableRecord(f"{what} has a tool call that is not an object")
-        return value if is_lossy else _fold_keys(value)
+        return value if is_lossy else _drop_empty_arguments(_fold_keys(value))
 
     for call in map(read_object, calls if isinstance(calls, list) else [calls]):
         yield call, read_object(call["function"]) if call.get("function") else call
@@ -316,6 +316,14 @@ def _list_functions(
 
 def _fold_keys(members: Mapping[str, object]) -> dict[str, object]:
     return {normalize_name(key): value for key, value in members.items()}
+
+
+def _drop_empty_arguments(members: dict[str, object]) -> dict[str, object]:
+    """Some converters write an empty `arguments` beside the key that has them."""
+    empty = [key for key in _ARGUMENTS if members.get(key) in ({}, "{}")]
+    if all(key in empty or is_empty(members.get(key)) for key in _ARGUMENTS):
+        return members
+    return {key: value for key, value in members.items() if key not in empty}
 
 
 def _find_arguments(function: Mapping[str, object], *, is_lossy: bool) -> object:

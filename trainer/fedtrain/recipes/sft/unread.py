@@ -12,9 +12,9 @@ from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.examples import Example
 
 # These match the normal form of a name, in which `imageUrl` has become one word.
-_MEDIA = re.compile(r"\b(image|img|picture|photo|video|audio)")
-_TOOLS = re.compile(r"\b(tool|functions|function ?(call|def|list|schema|spec))")
-_REASONING = re.compile(r"\b(reasoning|think|thought|rationale|cot\b|chat template kwargs)")
+_MEDIA = re.compile(r"image|\b(img|picture|photo|video|audio)")
+_TOOLS = re.compile(r"(?<!s)tool|\b(functions|function ?(call|def|list|schema|spec))")
+_REASONING = re.compile(r"reasoning|thought|\b(think|rationale|cot\b|chat template kwargs)")
 _REMEDIES = {
     _MEDIA: "SFT learns only text",
     _TOOLS: "tools are read from the column tools beside messages, if you name no columns",
@@ -22,6 +22,7 @@ _REMEDIES = {
 }
 _PLACEHOLDER = re.compile(r"<\|?(image|img|video|audio)(_\w+| \d+)?\|?>")
 _IMAGE = "<image>"
+_QWEN_IMAGE = re.compile(r"Picture \d+: ?<img>")
 
 
 def warn_of_unread(example: Example, columns: Sequence[str]) -> list[str]:
@@ -55,7 +56,8 @@ def warn_of_missing_tools(example: Example) -> list[str]:
 def check_placeholders(example: Example, columns: Sequence[str]) -> None:
     """Raise UnusableRecord if the model would learn to answer about media that it does not get.
 
-    HTML has such tags too, so without a column or key for media, only LLaVA's convention counts.
+    HTML has such tags too, so without a column or key for media, only the conventions of LLaVA and
+    Qwen-VL count.
     """
     if isinstance(example, str):
         texts, questions = [example], []
@@ -66,6 +68,7 @@ def check_placeholders(example: Example, columns: Sequence[str]) -> None:
         has_placeholder = any(map(_PLACEHOLDER.search, texts))
     else:
         has_placeholder = any(one.startswith(_IMAGE) or one.endswith(_IMAGE) for one in questions)
+        has_placeholder |= any(map(_QWEN_IMAGE.search, questions))
     if has_placeholder:
         raise UnusableRecord(
             "the record has a placeholder for an image, a video or audio, but SFT learns only text"

@@ -182,7 +182,7 @@ def train(kind: type[Recipe], args: argparse.Namespace, temporary: Path) -> None
             private.failures.begin(tests, "evaluation")
         elif not tests.records:
             message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
-            raise ContractError("NoEvaluate", message)
+            raise ContractError("NoEvaluate", f"{message} (a text file is only one record)")
         records = recipe.select_tests(prepare_records(tests))
         if private:
             metrics = measure_privately(runner, records, private.failures)
