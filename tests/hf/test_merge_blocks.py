@@ -10,6 +10,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, BitsAndBytesConfig
 
 from fedtrain.contract import BASE_ENV
 from fedtrain.hf import merge, merge_blocks
+from fedtrain.hf.merge_method import choose_method
 from fedtrain.output import merge_check
 from tests.support.models.checkpoints import a_checkpoint, adapt, train
 
@@ -67,6 +68,52 @@ def test_the_blocks_equal_the_merge_of_peft(
     assert not torch.allclose(found[name], plain[name], atol=1e-3)
     assert len(list(blocks.glob("*.safetensors"))) > 1
     assert (blocks / "config.json").read_text() == (whole / "config.json").read_text()
+
+
+def a_base_with_head(tmp_path, monkeypatch, head):
+    """A checkpoint whose embeddings have several blocks. `head` says what its output layer is."""
+    monkeypatch.setenv(BASE_ENV, str(tmp_path / "base"))
+    monkeypatch.setattr(merge_blocks, "_BLOCK_VALUES", 64)
+    sizes = {"vocab_size": 11, "hidden_size": 16, "intermediate_size": 24, "num_hidden_layers": 1}
+    sizes |= {"num_attention_heads": 2, "tie_word_embeddings": head.startswith("tied")}
+    model = AutoModelForCausalLM.from_config(AutoConfig.for_model("llama", **sizes))
+    base = a_checkpoint(tmp_path / "base", model)
+    if head in ("tied and stored", "a copy"):
+        tensors = {name: one.clone() for name, one in model.state_dict().items()}
+        tensors["lm_head.weight"] = tensors["model.embed_tokens.weight"].clone()
+        save_file(tensors, base / "model.safetensors", {"format": "pt"})
+    return base
+
+
+@pytest.mark.parametrize(
+    ("head", "rows"),
+    [
+        ("tied", [10, 3, 4]),
+        ("tied and stored", {"model.embed_tokens": [10, 3, 4]}),
+        ("untied", {"lm_head": [10, 3, 4]}),
+        ("untied", {"embed_tokens": [0], "lm_head": [5, 1]}),
+        ("a copy", [10, 3, 4]),
+    ],
+)
+def test_trained_token_rows_are_merged_in_blocks(a_training, tmp_path, monkeypatch, head, rows):
+    base = a_base_with_head(tmp_path, monkeypatch, head)
+    folder = train(a_training(), model := adapt(base, trainable_token_indices=rows), tmp_path)
+    monkeypatch.setattr(merge, "_load", None)
+    out = merge.merge(folder, tmp_path / "out", "fp32", str(base))
+    expected = model.merge_and_unload().state_dict()
+    found, plain = (AutoModelForCausalLM.from_pretrained(one).state_dict() for one in (out, base))
+    torch.testing.assert_close(found, expected, rtol=1e-6, atol=1e-7)
+    changed = "model.embed_tokens.weight" if head == "a copy" else "lm_head.weight"
+    assert not torch.allclose(found[changed], plain[changed], atol=1e-3)
+
+
+@pytest.mark.parametrize("rows", [{"lm_head": [3]}, {"embed_tokens": [3], "lm_head": [4]}])
+def test_rows_that_tied_layers_do_not_share_need_the_whole_model(
+    a_training, tmp_path, monkeypatch, rows
+):
+    base = a_base_with_head(tmp_path, monkeypatch, "tied and stored")
+    folder = train(a_training(), adapt(base, trainable_token_indices=rows), tmp_path)
+    assert "not share its trained rows" in choose_method(folder, base).reason
 
 
 def test_other_files_than_those_of_the_training_are_refused(a_training, tmp_path, base):

@@ -4,8 +4,9 @@ The result is a whole model, which `from_pretrained` and inference servers open 
 merge runs on the CPU in fp32. An adapter that was trained on quantized weights is merged into their
 dequantized values.
 
-Plain LoRA is merged in blocks from the base model's files. For any other adapter, PEFT merges the
-whole model, and the merge first says why and how much memory that takes; see `merge_method`.
+Plain LoRA and trained token rows are merged in blocks from the base model's files. For any other
+adapter, PEFT merges the whole model, and the merge first says why and how much memory that takes;
+see `merge_method`.
 
 A model that is whole already is saved again by Transformers, which gives its tensors the names and
 shapes of the original checkpoints. For some architectures, these differ from those in memory.

@@ -1,7 +1,7 @@
 """Writes a merged model in blocks of rows, so that its size does not matter for the memory."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -65,6 +65,7 @@ class BlockMerger:
                 writer.write(info.name, start, self._base.read(info.name, start, stop))
             return
         factors = [self._read_factor(name) for name in self._plan.factors.get(info.name, ())]
+        trained_rows = self._read_rows(info.name)
         is_quantized = info.name in self._plan.quantized
         blocks = self._round_blocks(info) if is_quantized else self._read_blocks(info)
         for (start, stop), block in zip(_list_blocks(info), blocks, strict=True):
@@ -72,14 +73,23 @@ class BlockMerger:
                 a, b = factors
                 rows = b[start // a.shape[1] : stop // a.shape[1]]
                 block = block.float() + (rows @ a).view(-1) * self._plan.scale
-                if not block.isfinite().all():
-                    raise ValueError(f"merging makes {info.name!r} infinite or NaN")
+            if trained_rows:
+                block = _replace_rows(block, start // info.shape[1], trained_rows)
+            if (factors or trained_rows) and not block.isfinite().all():
+                raise ValueError(f"merging makes {info.name!r} infinite or NaN")
             writer.write(info.name, start, to_raw_numpy(block.to(dtype)))
         writer.start_writeback(info.name, 0, info.count)
 
     def _read_factor(self, name: str) -> Tensor:
         info = self._adapter.tensors[name]
         return _read(self._adapter, info, 0, info.count).float().view(info.shape)
+
+    def _read_rows(self, weight: str) -> dict[int, Tensor]:
+        """The trained token rows of a weight, by their numbers."""
+        if weight not in self._plan.rows:
+            return {}
+        name, tokens = self._plan.rows[weight]
+        return dict(zip(tokens, self._read_factor(name), strict=True))
 
     def _read_blocks(self, info: TensorInfo) -> Iterator[Tensor]:
         return (_read(self._base, info, start, stop) for start, stop in _list_blocks(info))
@@ -104,6 +114,16 @@ class BlockMerger:
         for (values, state), own in zip(packed, own_scales, strict=True):
             state.absmax = own
             yield functional.dequantize_4bit(values, state).reshape(-1)
+
+
+def _replace_rows(block: Tensor, first: int, rows: Mapping[int, Tensor]) -> Tensor:
+    """A copy of `block`, which begins with row number `first`, with those `rows` that it holds."""
+    block = block.to(torch.float32, copy=True)
+    for number, row in rows.items():
+        start = (number - first) * len(row)
+        if 0 <= start < len(block):
+            block[start : start + len(row)] = row
+    return block
 
 
 def _read(files: ModelFiles, info: TensorInfo, start: int, stop: int) -> Tensor:

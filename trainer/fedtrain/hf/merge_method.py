@@ -85,7 +85,8 @@ def _plan_blocks(model: Path, weights: Path | None) -> MergePlan:
     if any(tensor.aliases for tensor in Schema.from_json(schema).tensors):
         raise NeedsWholeModel("several layers share a tensor of the adapter")
     with open_model(weights, links=True) as base, open_model(model) as adapter:
-        plan = plan_merge(config, adapter, base, base_fingerprint.read_from_schema(schema) or {})
+        fingerprint = base_fingerprint.read_from_schema(schema) or {}
+        plan = plan_merge(config, settings, adapter, base, fingerprint)
     if bool(plan.quantized) != (quantization is not None):
         raise NeedsWholeModel("the adapter does not record which weights were quantized, or how")
     return plan
