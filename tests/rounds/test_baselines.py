@@ -92,6 +92,19 @@ def test_the_initial_model_counts_neither_for_stop_nor_for_keep():
     assert scores(cluster)["north"] == (0.99, None, 0.3)
 
 
+@pytest.mark.parametrize(("margin", "is_score"), [(0.0, False), (-0.2, True)])
+def test_the_status_omits_the_accuracy_of_a_dpo_model_that_ties_with_itself(margin, is_score):
+    cluster = a_cluster(2, rounds=1, evaluation={"baselines": ["Initial"]})
+    while not cluster.settle().active_tasks(Role.EVALUATE):
+        cluster.succeed_all()
+    metrics = {"rewards/accuracies": 0.0, "rewards/margins": margin}
+    for name in ("north", "south"):
+        cluster.succeed(cluster.task(name, Role.EVALUATE), metrics=metrics)
+    found = cluster.settle().training.status.baselines
+    expected = metrics if is_score else {"rewards/margins": margin}
+    assert [row.initial for row in (*found.participants, found.mean)] == [expected] * 3
+
+
 def test_after_an_early_stop_alone_has_as_many_rounds_as_ran():
     cluster = training_alone(rounds=9, stop={"metric": "accuracy", "target": 0.2})
     assert {i.round for i in cluster.active_tasks()} == {2}

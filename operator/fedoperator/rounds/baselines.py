@@ -6,7 +6,7 @@ from fedoperator.api.baseline_status import COLUMNS, Baselines, ParticipantScore
 from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import evaluation, result_parsing, scoring, size_limit
-from fedoperator.verdicts.measured import count_records
+from fedoperator.verdicts.measured import count_records, drop_ties
 from fedtrain import contract
 from fedtrain.contract import Role
 
@@ -81,9 +81,10 @@ def _fill_column(
         if task.is_lost:
             why = f"{task.reason or task.state}: {task.message}"
             missing[column] = why[: min(300, _TEXT_BUDGET // cells)]
-        metrics = (
-            size_limit.select_metrics(spec, task.metrics, limit) if task.state == "Reported" else {}
-        )
+        metrics = task.metrics if task.state == "Reported" else {}
+        if column == "initial":
+            metrics = drop_ties(metrics)
+        metrics = size_limit.select_metrics(spec, metrics, limit)
         records = {name: count for name, count in (row.records or {}).items() if name != column}
         count = count_records(task.samples, spec.weight.by, is_recipe=spec.recipe is not None)
         if metrics and count:

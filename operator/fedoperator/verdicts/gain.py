@@ -134,7 +134,7 @@ def list_measured(training: Training) -> dict[str, Measured]:
     """The participants' scores in status.baselines."""
     return {
         row.name: Measured(
-            initial=_drop_ties(row.initial),
+            initial=row.initial,
             alone=row.alone,
             together=row.together,
             records=row.records or {},
@@ -156,19 +156,7 @@ def judge_training(training: Training) -> Gains:
         }
         for model in COLUMNS
     }
-    totals["initial"] = _drop_ties(totals["initial"])
     return judge_all(rows, training.spec, Measured(**totals))
-
-
-def _drop_ties(metrics: Mapping[str, float]) -> dict[str, float]:
-    """Leave out DPO's accuracy of a model that equals its reference. It ties on every pair, which
-    TRL counts as wrong, so that even a coin toss would seem to gain 50 points."""
-    kept = dict(metrics)
-    for name, value in metrics.items():
-        margin = metrics.get(name.removesuffix("accuracies") + "margins")
-        if name.endswith("rewards/accuracies") and value == 0 and margin == 0:
-            del kept[name]
-    return kept
 
 
 def _find_tie(measured: Measured, name: str, goal: Goal) -> Gain | None:

@@ -23,6 +23,17 @@ def count_records(samples: object, unit: str, *, is_recipe: bool) -> int | None:
     return samples if isinstance(samples, int) and 1 < samples <= MAX_SAFE_INTEGER else None
 
 
+def drop_ties(metrics: Mapping[str, float]) -> dict[str, float]:
+    """Leave out DPO's accuracy of a model that equals its reference. It ties on every pair, which
+    TRL counts as wrong, so that even a coin toss would seem to gain 50 points."""
+    kept = dict(metrics)
+    for name, value in metrics.items():
+        margin = metrics.get(name.removesuffix("accuracies") + "margins")
+        if name.endswith("rewards/accuracies") and value == 0 and margin == 0:
+            del kept[name]
+    return kept
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measured:
     """The metrics of three models, and by model the number of test `records`, where it is known."""
@@ -31,6 +42,10 @@ class Measured:
     alone: Mapping[str, float] = field(default_factory=dict)
     together: Mapping[str, float] = field(default_factory=dict)
     records: Mapping[str, int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        # A site's own figures have the ties, and so has a status that an earlier version wrote.
+        object.__setattr__(self, "initial", drop_ties(self.initial))
 
     @property
     def models(self) -> list[Mapping[str, float]]:
