@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from fedoperator.api.consent import Blocker
+from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer, Progress, extract_unsigned
 from fedoperator.resources.task_result import exit_code_for_failure, reason_at_site
@@ -155,14 +156,14 @@ def _follow_workload(state: TaskState, workload: WorkloadStatus) -> NextStep:
     if workload.finished and state.refusal is not None:
         # The report is the same however the training went. SEND only logs the update as withheld.
         action = Action.SEND if has_result and state.problem is None else Action.WAIT
-        return NextStep(action, _failed_progress(workload, state.refusal))
+        return NextStep(action, _failed_progress(state, workload, state.refusal))
     if has_result and state.problem is None and state.has_lost_output:
         # A restored coordinator asks for an output that it had confirmed, and that was deleted.
         return NextStep(Action.REPEAT, Progress(state="Ready"))
     if has_result and state.problem is None:
         return NextStep(Action.SEND, _upload_progress(state.transfer))
     if workload.finished:
-        return NextStep(Action.WAIT, _failed_progress(workload, state.problem))
+        return NextStep(Action.WAIT, _failed_progress(state, workload, state.problem))
     is_ready = workload.state is WorkloadState.READY and not workload.deleting
     if is_ready or (is_concealed and not workload.queued):  # a crashed pod is not ready
         return NextStep(Action.WAIT, Progress(state="Ready"))
@@ -221,12 +222,15 @@ def _redact(problem: Problem) -> str:
     return _MESSAGES.get(problem.reason, REDACTED_MESSAGE)
 
 
-def _is_from_old_image(problem: Problem) -> bool:
+def _is_from_old_image(problem: Problem, offer: Offer | None) -> bool:
     has_unknown_field = problem.reason == "BadTask" and UNKNOWN_FIELD in problem.message
-    return has_unknown_field or old_image.explain_failure(problem) is not None
+    is_recipe = offer is not None and RecipeCommand.parse(offer.trainer) is not None
+    return has_unknown_field or (is_recipe and old_image.explain_failure(problem) is not None)
 
 
-def _failed_progress(workload: WorkloadStatus, upload_problem: Problem | None) -> Progress:
+def _failed_progress(
+    state: TaskState, workload: WorkloadStatus, upload_problem: Problem | None
+) -> Progress:
     """The progress of a task whose workload failed, or whose outcome could not be sent."""
     result = None
     if upload_problem is not None:
@@ -240,7 +244,7 @@ def _failed_progress(workload: WorkloadStatus, upload_problem: Problem | None) -
         reason = reason_at_site(workload.problem.reason) if workload.problem else "Failed"
         code = exit_code_for_failure(workload.failure)
         message = _MESSAGES.get(reason, REDACTED_MESSAGE)
-        if workload.problem and _is_from_old_image(workload.problem):
+        if workload.problem and _is_from_old_image(workload.problem, state.offer):
             message = _OLD_IMAGE
         if code is Exit.VERDICTS and workload.key.role is Role.OPEN:
             result = extract_unsigned(workload.result)
