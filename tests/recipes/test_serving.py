@@ -92,6 +92,7 @@ def test_a_model_without_a_template_is_exported_with_the_plain_one(site):
     save_chat_model(site, base := a_chat_tokenizer(None, adds_bos=True))
     exported = transformers.AutoTokenizer.from_pretrained(export_with_card(site))
     assert list_served_prompts(exported) == list_trained_prompts(base)
+    assert "chat_template.jinja" in read_command(site.base.with_name("out"), "llama-server")
     assert not ChatTemplate(exported).source, "predict reads records as the training did"
 
 

@@ -134,6 +134,13 @@ def test_a_known_key_is_named_where_it_is_not_read(tmp_path, at, more, key):
     assert f'the key "{key}"' in told if key else not told
 
 
+def test_init_leaves_room_for_a_call_that_is_not_the_last_answer(tmp_path):
+    (tmp_path / "a.jsonl").write_text(json.dumps(FORMATS["OpenAI"]))
+    reader = GenerationReader(DataOptions(files=()))
+    (record,) = reader.list_records(tmp_path / "a.jsonl", [])
+    assert "VALUE" in reader.try_read(record).answer
+
+
 def test_a_second_system_prompt_is_named(tmp_path):
     record = {"messages": a_chat("a", "b", system="First."), "system": "Second."}
     assert 'the key "system"' in Reading(tmp_path, record).told

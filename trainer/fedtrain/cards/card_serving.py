@@ -22,8 +22,8 @@ _TOOL_PARSERS = (
 """A text by which a template is known, and vLLM's parser for its calls. The first match counts."""
 
 _COMMANDS = """\
-In the folder that `fedtrain export --merge` writes, serve it with vLLM or llama.cpp, and send
-`"temperature": 0` with each request:
+Serve it from the folder of a whole model, which `fedtrain export --merge` makes of an adapter. With
+each request, send `"temperature": 0`, a `max_tokens`, and any `tools` that the training had:
 
 ```sh
 {vllm}
@@ -63,6 +63,8 @@ def describe_serving(export: Path) -> str | None:
     template, facts = read_template(export), read_object(export / SERVING_FILE)
     vllm = ["vllm serve . --generation-config vllm"]
     llama = ["llama-server -m model.gguf --jinja --temp 0 --repeat-penalty 1"]
+    if (export / "chat_template.jinja").exists():  # Ollama leaves this file out of a GGUF.
+        llama.append("--chat-template-file chat_template.jinja")
     notes = [] if template else [_NO_TEMPLATE]
 
     thinks = read_thinking(export)

@@ -257,6 +257,8 @@ def _check_format(message: Mapping[str, object]) -> None:
 
 
 def _read_speaker(message: Mapping[str, object], what: str) -> str:
+    if not message.keys() & {"role", "from"}:
+        raise UnusableRecord(f"{what} has no key role")
     speaker = read_text(message.get("role") or message.get("from"), f"the role of {what}")
     return speaker.strip().lower()
 

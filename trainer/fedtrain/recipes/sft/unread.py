@@ -29,7 +29,7 @@ def warn_of_unread(example: Example, columns: Sequence[str]) -> list[str]:
     """The warnings for a record whose unread `columns` have these normalized names."""
     warnings = [
         f"warning: has a conversation with the key {_quote(key)}, which is ignored; move "
-        "what the model needs into the content, and give a bad answer weight 0"
+        "what the model needs into the content, and if it marks a bad answer, use weight 0"
         for key in _list_ignored_keys(example)
     ]
     for name in columns:

@@ -219,10 +219,12 @@ class GenerationReader(Reader):
         said = [_join_parts(turn) for turn in turns]
         # Many conversations open alike, so only the whole prompt of the last answer makes a copy.
         last = max(at for at, turn in enumerate(turns) if turn.learned)
+        # `maxNewTokens` follows from the answers, and must leave room for any call.
+        calls = [_join_parts(turn) for turn in turns if turn.learned and turn.calls]
         return Content(
             "\n".join(said[:last] or said),
             plain,
-            answer=said[-1],
+            answer=max([said[-1], *calls], key=len),
             size=len("".join([turns[0].tools, *said]).encode()),
             remarks=warn_of_unread(turns, unread),
         )
