@@ -62,9 +62,11 @@ def index(log: LogSource, lines: Iterable[str]) -> Contents:
     task: AttemptKey | None = None
     before = 0
     for line in lines:
-        if (found := find_task(log, line)) is not None:
-            task = found[0]
-            failed |= {task} if found[1] else set()
+        marked = find_task(log, line)
+        if marked is not None:
+            task, has_failed = marked
+            if has_failed:
+                failed.add(task)
         if task is None:
             before += 1
         else:
@@ -98,11 +100,11 @@ class LogFilter:
             and self.role in (None, task.role)
         )
 
-    def select(self, found: Iterable[LogSource]) -> list[LogSource]:
+    def select(self, logs: Iterable[LogSource]) -> list[LogSource]:
         """The logs that may have matching tasks in any round, older attempts first."""
         fitting = (
             log
-            for log in found
+            for log in logs
             if self.participant in (None, log.task.participant)
             and (self.role is None or log.may_do(self.role))
         )
@@ -132,7 +134,7 @@ class Selection:
 
 
 def select_round(
-    found: Mapping[LogSource, Contents], wanted: LogFilter, current: int | None, hint: str
+    logs: Mapping[LogSource, Contents], wanted: LogFilter, current: int | None, hint: str
 ) -> Selection:
     """The matching tasks of the wanted round, or of the latest one. Raises UsageError.
 
@@ -140,31 +142,37 @@ def select_round(
         current: the training's round, if it is known.
         hint: where else the logs may be, for the error.
     """
-    any_round = replace(wanted, round=None)
-    rounds = {
-        t.round for contents in found.values() for t in contents.lines if any_round.matches(t)
-    }
-    unmarked = [log for log, contents in found.items() if contents.unmarked]
+    rounds = _list_rounds(logs.values(), wanted)
     number = wanted.round
     if number is None:
-        number = max(rounds | {log.task.round for log in unmarked}, default=0)
+        first_rounds = {log.task.round for log, contents in logs.items() if contents.unmarked}
+        number = max(rounds | first_rounds, default=0)
     in_round = replace(wanted, round=number)
-    tasks = {
-        log: matching
-        for log, contents in found.items()
-        if (matching := set(filter(in_round.matches, contents.lines)))
-    }
-    if current is None or number <= current:
-        tasks |= {log: {log.task} for log in unmarked if _may_have_round(log, number, found)}
-        tasks = {log: tasks[log] for log in found if log in tasks}
+    has_begun = current is None or number <= current
+    tasks: dict[LogSource, set[AttemptKey]] = {}
+    for log, contents in logs.items():
+        matching = {task for task in contents.lines if in_round.matches(task)}
+        if contents.unmarked and has_begun and _may_have_round(log, number, logs):
+            tasks[log] = {log.task}
+        elif matching:
+            tasks[log] = matching
     if not tasks:
         known = ", ".join(map(str, sorted(rounds)[-10:])) or "none"
         raise UsageError(f"there are no logs{wanted.describe()}{hint}; rounds with logs: {known}")
     return Selection(tasks=tasks, round=number)
 
 
+def _list_rounds(logs: Iterable[Contents], wanted: LogFilter) -> set[int]:
+    """The rounds that have a task of the wanted participant and role."""
+    any_round = replace(wanted, round=None)
+    rounds: set[int] = set()
+    for contents in logs:
+        rounds.update(task.round for task in contents.lines if any_round.matches(task))
+    return rounds
+
+
 def select_failures(
-    found: Mapping[LogSource, Contents], failed: Set[AttemptKey], wanted: LogFilter, hint: str
+    logs: Mapping[LogSource, Contents], failed: Set[AttemptKey], wanted: LogFilter, hint: str
 ) -> Selection:
     """The last matching failure of each participant. Raises UsageError.
 
@@ -172,25 +180,47 @@ def select_failures(
         failed: the workloads that have failed. A resident one has failed in its last task.
     """
     failures: list[tuple[AttemptKey, LogSource]] = []
-    for log, contents in found.items():
-        has_failed = log.task in failed or contents.last in failed
-        tasks = contents.failed | ({contents.last} if has_failed else set())
-        may_match = contents.unmarked and (wanted.round is None or log.task.round <= wanted.round)
-        failures += [(task, log) for task in tasks if may_match or wanted.matches(task)]
-    last = {task.resident: task for task in sorted((task for task, _ in failures), key=_order)}
-    if not last:
+    for log, contents in logs.items():
+        # Without marks, the failed task may be any that the pod took after its first.
+        has_begun = wanted.round is None or log.task.round <= wanted.round
+        may_match = contents.unmarked and has_begun
+        for task in _list_failed_tasks(log, contents, failed):
+            if may_match or wanted.matches(task):
+                failures.append((task, log))
+    if not failures:
         raise UsageError(f"there are no logs of a failure{wanted.describe()}{hint}")
-    return Selection(tasks={log: {task} for task, log in failures if last[task.resident] == task})
+    latest = _keep_latest(task for task, _ in failures)
+    return Selection(tasks={log: {task} for task, log in failures if task in latest})
+
+
+def _list_failed_tasks(
+    log: LogSource, contents: Contents, failed_workloads: Set[AttemptKey]
+) -> set[AttemptKey]:
+    tasks = set(contents.failed)
+    if log.task in failed_workloads or contents.last in failed_workloads:
+        tasks.add(contents.last)
+    return tasks
+
+
+def _keep_latest(tasks: Iterable[AttemptKey]) -> set[AttemptKey]:
+    """The latest of the tasks that one resident pod would do, for each such pod."""
+    oldest_first = sorted(tasks, key=_order)
+    latest = {task.resident: task for task in oldest_first}
+    return set(latest.values())
 
 
 def _may_have_round(log: LogSource, number: int, logs: Iterable[LogSource]) -> bool:
     """Whether a resident pod began by that round, and was not replaced before the round began."""
     first = log.task
+    if first.round > number:
+        return False
     start = _order(AttemptKey(Role.TRAIN, number, first.participant, 1))
-    others = (other.task for other in logs if other.task.resident == first.resident)
-    later = (task for task in others if task.role.traits.may_be_resident)
-    is_replaced = any(_order(first) < _order(task) <= start for task in later)
-    return first.round <= number and not is_replaced
+    for other in logs:
+        task = other.task
+        is_same_pod = task.resident == first.resident and task.role.traits.may_be_resident
+        if is_same_pod and _order(first) < _order(task) <= start:
+            return False
+    return True
 
 
 def _order(task: AttemptKey) -> tuple[int, int, int]:
