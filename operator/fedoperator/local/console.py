@@ -19,10 +19,10 @@ from fedoperator.common.formatting import align_columns, join_first, seconds_bet
 from fedoperator.report import activity, baselines_table, closing_table, scores_table
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import (
-    contributions,
     evaluation,
     quarantine,
     scoring,
+    status_text,
     training_status,
 )
 from fedoperator.rounds.plan import Event
@@ -196,7 +196,7 @@ class LiveConsole(Console):
         begun = sum((task.step or 0) / task.total for task in steps if task.total)
         part = min(1.0, (counts.reported + begun) / counts.invited) if counts.invited else 0.0
         done = published if published >= status.round else published + part * 0.9
-        metric = status.score.rpartition("=")[0]
+        metric = status_text.read_score_metric(status.score)
         details = [Totals.from_training(training).annotate(status.score, metric)]
         if status.epsilon:
             details.append(guarantee.judge_training(training).annotate(f"epsilon {status.epsilon}"))
@@ -283,7 +283,7 @@ def _format_score(status: RoundStatus) -> str:
 
 def _keep_main(totals: Totals, score: str) -> Totals:
     """Only the metric of `score`, which is the one that kubectl shows."""
-    named = [name for name in totals.metrics if name == score.rpartition("=")[0]]
+    named = [name for name in totals.metrics if name == status_text.read_score_metric(score)]
     names = named or main_metric.rank([totals.metrics])[:1]
     return replace(totals, metrics={name: totals.metrics[name] for name in names})
 
@@ -293,7 +293,8 @@ def format_success(training: Training) -> str:
     status, totals = training.status, Totals.from_training(training)
     totals = _keep_main(totals, status.score) if training.spec.baselines else totals
     metrics = totals.format() + status.metrics_note
-    return _join(": ".join(contributions.split_success(status)), metrics)
+    success = status_text.read_success(status)
+    return _join(f"{success.outcome}: {success.details}", metrics)
 
 
 def format_result(

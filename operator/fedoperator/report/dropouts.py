@@ -50,7 +50,7 @@ def _round_dropouts(record: FederatedRound) -> Iterator[Dropout]:
             message = p.message or p.last_failure
             yield Dropout(name=p.name, kind=what, reason=reason, message=message, rounds=number)
         elif p.last_failure or p.failures:
-            failure = last_failure.parse(p.last_failure)
+            failure = last_failure.read(p)
             reason, message = failure.reason or "Failed", failure.message
             yield Dropout(
                 name=p.name, kind="retried", reason=reason, message=message, rounds=number

@@ -1,7 +1,9 @@
 """Writes the report's table of sites, with their connection and their owners' consent."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
+from fedoperator.protocol import site_status_text
 from fedoperator.report import markup, sites_table, widgets
 from fedoperator.report.markup import Cell, Raw
 from fedoperator.report.sites_table import SiteView
@@ -29,7 +31,8 @@ _TONES: dict[str, Tone] = {
 
 def render(sites: Sequence[SiteView], *, has_ended: bool, shows_activity: bool = True) -> Raw:
     """Sites that need attention come first. After the training, none needs a connection."""
-    headers, texts = sites_table.tabulate(sites, None, of_one_training=True)
+    worded = [_word_activity(view) for view in sites]
+    headers, texts = sites_table.tabulate(worded, None, of_one_training=True)
     found = [dict(zip(headers, row, strict=True)) for row in texts]
     found.sort(key=lambda row: (row["consent"] == "Given", row["state"] == "Connected"))
     columns = [name for name in _HEADERS if shows_activity or name != "activity"]
@@ -44,9 +47,18 @@ def render(sites: Sequence[SiteView], *, has_ended: bool, shows_activity: bool =
     return markup.join([table, problems])
 
 
+def _word_activity(view: SiteView) -> SiteView:
+    """Say in plain words that a site waits for consent, as every site does at first."""
+    trainings = []
+    for training in view.trainings:
+        if site_status_text.is_awaiting_consent(training):
+            trainings.append(training.replace(activity="waiting for consent"))
+        else:
+            trainings.append(training)
+    return replace(view, trainings=trainings)
+
+
 def _render_cell(text: str, column: str, has_ended: bool) -> Cell:
-    if column == "activity" and text.partition(": ")[2] == "ConsentMissing":
-        return "waiting for consent"
     if text == "-" or not (column == "consent" or (column == "state" and not has_ended)):
         return text
     return widgets.badge(text, _TONES.get(text, "warn"))

@@ -9,6 +9,7 @@ from fedoperator.api.site import SiteInvitation, SiteStatus, SiteTraining
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import join_first
+from fedoperator.protocol import site_status_text
 
 HEADERS = (
     *("site", "state", "last contact", "version"),
@@ -155,7 +156,7 @@ def list_problems(views: Sequence[SiteView]) -> Iterator[str]:
             problem = f"a second agent with its key was refused at {view.second_agent}"
             names_by_problem.setdefault(f"{problem}; ask its owner", []).append(view.name)
     for problem, names in names_by_problem.items():
-        is_named = problem.startswith((f"{names[0]} ", f"{names[0]}'s "))
+        is_named = site_status_text.has_site_name(problem, names[0])
         yield problem if is_named else f"{join_first(names, 5)}: {problem}"
 
 

@@ -6,14 +6,13 @@ Each round carries the names so far, because `decide` sees only the latest round
 from collections.abc import Iterable, Sequence
 
 from fedoperator.api.round import MAX_CONTRIBUTORS, Contributions, FederatedRound
-from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first
 from fedoperator.rounds.observed import Problem
+from fedoperator.rounds.status_text import Success
 from fedtrain.contract import BUDGET_SPENT
 
 _MAX_NAMES = 3
-_SUCCEEDED = "Succeeded"
 
 
 def carry(
@@ -76,12 +75,4 @@ def qualify(end: Problem, absent: str) -> Problem:
     if not absent:
         return end
     reason = end.reason if end.reason == BUDGET_SPENT else "ParticipantsMissing"
-    return Problem(reason=reason, message=f"{_SUCCEEDED} {absent}: {end.message}")
-
-
-def split_success(status: TrainingStatus) -> tuple[str, str]:
-    """Undo `qualify`: `Succeeded without alpha` or just `Succeeded`, and the rest."""
-    if not status.message.startswith(f"{_SUCCEEDED} "):
-        return _SUCCEEDED, status.message
-    outcome, _, rest = status.message.partition(": ")
-    return outcome, rest
+    return Problem(reason=reason, message=Success(absent=absent, details=end.message).to_text())

@@ -20,7 +20,7 @@ def record_failure(
 ) -> TaskStatus:
     """Record a failure of `init` with `REASON`, and count only those that came in a row."""
     spec = context.spec
-    before = last_failure.parse(task.last_failure, spec.by_name).reason
+    before = last_failure.read(task, spec.by_name).reason
     # A broken link between nodes can give either reason, and an eviction says nothing.
     if before not in (REASON, "PeersLost") and task.failure != Failure.FREE:
         task = task.replace(failures=0)

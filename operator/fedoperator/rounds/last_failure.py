@@ -3,6 +3,8 @@
 from collections.abc import Container
 from dataclasses import dataclass
 
+from fedoperator.api.round import TaskStatus
+
 _LIMIT = 2048
 
 
@@ -18,8 +20,9 @@ class LastFailure:
         return ": ".join([*filter(None, (self.participant, self.reason)), self.message])[:_LIMIT]
 
 
-def parse(text: str, participants: Container[str] = ()) -> LastFailure:
+def read(task: TaskStatus, participants: Container[str] = ()) -> LastFailure:
     """Undo `to_text`, for a task that may have passed between the `participants`."""
+    text = task.last_failure
     participant, _, rest = text.partition(": ")
     if participant not in participants:
         participant, rest = "", text

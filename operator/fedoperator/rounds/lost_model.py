@@ -136,7 +136,7 @@ def _list_witnesses(
         return []
     others = [task for task in tasks if _find_cause(training, task) is None]
     for task in others:
-        if task.state == "Reported" and last_failure.parse(task.last_failure).reason in _UNREADABLE:
+        if task.state == "Reported" and last_failure.read(task).reason in _UNREADABLE:
             return []
     needed = training.spec.quorum.minimum if role is Role.TRAIN else 1
     has_reader = any(task.state in ("Running", "Reported") for task in others)
@@ -154,7 +154,7 @@ def _find_cause(training: Training, task: TaskStatus) -> str | None:
         reasons |= {"BaseModelMissing"}
     if task.reason in reasons:
         return task.message
-    failure = last_failure.parse(task.last_failure)
+    failure = last_failure.read(task)
     return failure.message if failure.reason in reasons else None
 
 

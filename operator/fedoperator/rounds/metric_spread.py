@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from fedoperator.api.round import FineTuneStatus, RoundStatus, TaskStatus
 from fedoperator.api.status import ParticipantValue, PersonalizedMetric, Spread
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import result_parsing, scoring, size_limit
+from fedoperator.rounds import result_parsing, scoring, size_limit, status_text
 from fedtrain import contract
 from fedtrain.contract import Role
 
@@ -40,7 +40,7 @@ def compare_fine_tuning(spec: TrainingSpec, status: RoundStatus) -> dict[str, Pe
 
 def format_worst(spec: TrainingSpec, score: str, evaluations: Sequence[TaskStatus]) -> str:
     """`south accuracy=0.81`: the worst evaluator for kubectl, or empty if there is only one."""
-    name = score.partition("=")[0]
+    name = status_text.read_score_metric(score)
     done = [e for e in evaluations if e.state == "Reported" and name in e.metrics]
     if len(done) < 2:
         return ""

@@ -13,6 +13,9 @@ STARTUP_GRACE = timedelta(seconds=30)
 """Time after which the operator reads the pods and events of a Job that is not ready. The status of
 a Job does not show that an image cannot be pulled or that a claim is missing."""
 
+NOT_ANSWERED = "the data owner has not answered this request"
+"""What the sites of all versions say about a task until its request has an answer."""
+
 SIDECAR_RUNS = "SidecarRuns"
 """Reason of a task whose own container has ended while an injected sidecar still runs."""
 

@@ -119,13 +119,13 @@ def _limit_retries(context: Context, task: TaskStatus) -> TaskStatus:
 
 def _is_doubtful(task: TaskStatus) -> bool:
     """Whether the last attempt failed in a way that may say nothing about the output."""
-    reason = last_failure.parse(task.last_failure).reason
+    reason = last_failure.read(task).reason
     return task.failure == Failure.COUNTED and reason not in _OVER_LIMIT
 
 
 def _has_found_problem(task: TaskStatus) -> bool:
     """Whether the last attempt that ended found a problem that is certain."""
-    reason = last_failure.parse(task.last_failure).reason
+    reason = last_failure.read(task).reason
     return reason in _OVER_LIMIT or (reason.startswith("Output") and not _is_doubtful(task))
 
 
@@ -166,7 +166,7 @@ def _describe_wait(context: Context, status: TrainingStatus, rnd: FederatedRound
 
 def _find_obstacle(context: Context, task: TaskStatus) -> Problem | None:
     if _has_found_problem(task) and task.is_live:
-        failure = last_failure.parse(task.last_failure)
+        failure = last_failure.read(task)
         wait = f": {task.message}" if task.message else ""
         return Problem(reason=failure.reason, message=f"{failure.message} (trying again{wait})")
     if task.state == "Invited" and task.reason:

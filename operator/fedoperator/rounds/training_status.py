@@ -40,6 +40,7 @@ from fedoperator.rounds import (
     readiness,
     scoring,
     secagg,
+    status_text,
 )
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
@@ -316,7 +317,7 @@ def _determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
 def _describe_success(training: Training, rounds: Rounds) -> Problem:
     spec, abandoned = training.spec, len(abandonment.list_rounds(training, rounds))
     count, early = max(rounds) - abandoned, max(rounds) < spec.rounds
-    text = f"{pluralize(count, 'round')} published"
+    text = status_text.describe_published(count)
     text += f", {abandoned} abandoned" if abandoned else ""
     if lost := _count_lost_updates(training, rounds):
         text += f"; {pluralize(lost, 'update')} {'was' if lost == 1 else 'were'} lost"
@@ -467,11 +468,11 @@ def _recall_failure(training: Training, role: Role, task: TaskStatus) -> TaskSta
     """A repeated task as it last failed, so that a blocked training stays so until it succeeds."""
     if training.status.phase != "Blocked" or not _is_repeated(role, task):
         return task
-    failure = last_failure.parse(task.last_failure)
+    failure = last_failure.read(task)
     if role is Role.INIT and initial_model.takes_turns(training.spec):
         if task.attempt <= len(training.spec.participants):  # this one has not been asked before
             return task
-        failure = last_failure.parse(task.last_failure, training.spec.by_name)
+        failure = last_failure.read(task, training.spec.by_name)
     if failure.reason in _HARMLESS:
         return task
     message = f"{failure.message or failure.reason} (trying again)"

@@ -23,11 +23,11 @@ from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import (
     abandonment,
-    contributions,
     evaluation_only,
     privacy_budget,
     quarantine,
     round_warnings,
+    status_text,
 )
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
@@ -211,7 +211,9 @@ def summarize(
 def _describe_progress(training: Training, interrupted: bool) -> Iterator[tuple[str, str]]:
     status, spec = training.status, training.spec
     seconds = seconds_between(status.started_at, status.finished_at)
-    phase = contributions.split_success(status)[0] if status.phase == "Succeeded" else status.phase
+    phase: str = status.phase
+    if phase == "Succeeded":
+        phase = status_text.read_success(status).outcome
     phase += "" if seconds is None else f" after {timedelta(seconds=round(seconds))}"
     is_cut_short = interrupted and status.phase != "Suspended"
     yield "Status", f"Interrupted (was {phase})" if is_cut_short else phase

@@ -21,7 +21,7 @@ from fedoperator.api.status import Phase, TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING_METRICS
 from fedoperator.controller.work_queue import Key
-from fedoperator.rounds import quarantine
+from fedoperator.rounds import quarantine, status_text
 from fedoperator.rounds.observed import DOWNLOADING, UPLOADING
 from fedoperator.verdicts import guarantee, main_metric
 from fedtrain.contract import BUDGET_SPENT
@@ -144,7 +144,7 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
 def _find_main_metric(status: TrainingStatus) -> str:
     """The metric in status.score, or before the first one exists, that of the initial model."""
     if status.score or status.baselines is None:
-        return status.score.rpartition("=")[0]
+        return status_text.read_score_metric(status.score)
     return next(iter(main_metric.rank([status.baselines.mean.initial])), "")
 
 

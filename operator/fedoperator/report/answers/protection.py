@@ -5,6 +5,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_names
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
+from fedoperator.rounds import status_text
 from fedoperator.verdicts import guarantee
 from fedtrain.contract import GUARANTEE_VERSION, describe_shared_noise
 
@@ -69,9 +70,9 @@ def _describe_budget(training: Training) -> Cell:
 
 
 def _render_spending(training: Training, budget: Budget) -> Raw:
-    spent = training.status.epsilon.partition(" / ")[0]
+    spent = status_text.read_spent_epsilon(training.status.epsilon)
     limit = f"{budget.epsilon:.15g}"
-    if not spent.replace(".", "", 1).isdecimal():
+    if spent is None:
         return element("b", f"The budget is epsilon {limit} per person; no spending is reported.")
     text = f"Up to epsilon {spent} of {limit} spent per person."
     return markup.join([element("b", text), widgets.bar(float(spent), budget.epsilon, text)])

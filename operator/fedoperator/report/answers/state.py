@@ -10,7 +10,7 @@ from fedoperator.report.answers.next_steps import Step
 from fedoperator.report.markup import Cell, Raw, element
 from fedoperator.report.page_data import ReportData
 from fedoperator.report.widgets import Tone
-from fedoperator.rounds import contributions, round_warnings
+from fedoperator.rounds import round_warnings, status_text
 
 _TONES: dict[str, Tone] = {
     "Succeeded": "good",
@@ -43,8 +43,8 @@ def render_badge(training: Training, *, is_active: bool = True) -> Raw:
     if not is_active and not status.terminal:
         return widgets.badge("Not running", "warn")
     if status.phase == "Succeeded":
-        outcome, _ = contributions.split_success(status)
-        return widgets.badge(outcome, "good" if outcome == "Succeeded" else "warn")
+        success = status_text.read_success(status)
+        return widgets.badge(success.outcome, "warn" if success.absent else "good")
     if is_awaiting_consent(training):
         return widgets.badge("Waiting for consent", "info")
     return widgets.badge(status.phase, _TONES.get(status.phase, "info"))
@@ -69,17 +69,8 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
     training = figures.training
     status = training.status
     has_stopped = not is_active and not status.terminal
-    tone = _TONES.get(status.phase, "warn" if steps else "info")
-    message = status.message if status.reason != "Suspended" else ""
-    if status.phase == "Succeeded":
-        outcome, message = contributions.split_success(status)
-        tone = "good" if outcome == "Succeeded" else "warn"
-        message = "" if message.endswith((" rounds published", " round published")) else message
-    elif is_awaiting_consent(training):
-        tone = "info"
-        message = "" if message.endswith("has not answered this request") else message
-    elif status.reason and message:
-        message = f"{status.reason}: {message}"
+    tone = _choose_tone(training, has_steps=bool(steps))
+    message = _choose_message(training)
     todo = [
         markup.join([element("b", step.who), " ", widgets.prose(step.what), "."]) for step in steps
     ]
@@ -119,6 +110,30 @@ def render_activity(training: Training, view: activity.View) -> Raw:
             markup.note(" ".join(filter(None, notes))),
         ]
     )
+
+
+def _choose_tone(training: Training, *, has_steps: bool) -> Tone:
+    status = training.status
+    if status.phase == "Succeeded" and status_text.read_success(status).absent:
+        return "warn"
+    if is_awaiting_consent(training):
+        return "info"
+    return _TONES.get(status.phase, "warn" if has_steps else "info")
+
+
+def _choose_message(training: Training) -> str:
+    """The status's message, unless it would only repeat the notice's heading."""
+    status = training.status
+    if status.phase == "Succeeded":
+        success = status_text.read_success(status)
+        return success.details if success.has_remarks else ""
+    if is_awaiting_consent(training):
+        return "" if status_text.is_only_unanswered(status) else status.message
+    if status.reason == "Suspended":
+        return ""
+    if status.reason and status.message:
+        return f"{status.reason}: {status.message}"
+    return status.message
 
 
 def _describe(training: Training) -> str:

@@ -14,6 +14,7 @@ from fedoperator.api.site import MAX_TRAININGS, SiteStatus, SiteTraining
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import truncate
 from fedoperator.kube import errors
+from fedoperator.protocol import site_status_text
 from fedoperator.protocol.offers import Progress
 from fedoperator.resources.metadata import format_time
 from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, UPLOADING
@@ -93,9 +94,9 @@ def add_activity(
         if known is None or known.uid != offered.uid:
             known = SiteTraining(name=offered.training, uid=offered.uid)
         by_name[offered.training] = known
-        doing[offered.uid].add(f"{offered.role} {offered.round}: {_describe(task.progress)}")
+        doing[offered.uid].add((offered.role, offered.round, _describe(task.progress)))
     return [
-        one.replace(activity=truncate(", ".join(sorted(doing[one.uid])), _MAX_TEXT))
+        one.replace(activity=truncate(site_status_text.format_activity(doing[one.uid]), _MAX_TEXT))
         for one in list(by_name.values())[-MAX_TRAININGS:]
     ]
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from fedoperator.api.consent import BLOCKERS_LIMIT, Blocker, ConsentStatus, MissingTraining
+from fedoperator.rounds.observed import NOT_ANSWERED
 
 _TEXT_LIMIT = 2000
 
@@ -68,7 +69,7 @@ def build(
     )
 
 
-UNANSWERED = build(Reason.UNANSWERED, "the data owner has not answered this request")
+UNANSWERED = build(Reason.UNANSWERED, NOT_ANSWERED)
 ROSTER_NOT_ACCEPTED = build(
     Reason.ROSTER_NOT_ACCEPTED,
     "the data owner has not accepted the roster yet",
