@@ -1,7 +1,7 @@
 """Finds a recipe's warnings about the data, because nobody reads the logs of a run that succeeds.
 
 They come from the participants' scratch folders, which the user of a local run owns. A site's
-warnings stay at the site.
+warnings stay at the site. This is the one module that reads the lines of `DATA_LOG`.
 """
 
 import re

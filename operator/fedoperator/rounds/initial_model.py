@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from fedoperator.api.base import parse_duration
 from fedoperator.api.round import RoundStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import outages, retry
+from fedoperator.rounds import old_image, outages, retry
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.last_failure import LastFailure
 from fedoperator.rounds.observed import DOWNLOADING, SITE_AWAY, STARTUP_GRACE, UPLOADING, Problem
@@ -99,13 +99,13 @@ def describe_way_out(spec: TrainingSpec) -> str:
 
 def add_import_hint(spec: TrainingSpec, problem: Problem) -> Problem:
     """Add a hint if the script does not fit a given initial model. A participant cannot tell where
-    the global model came from, although those of 0.2.0 mention claimName in any case."""
+    the global model came from."""
     if not spec.model.is_given or problem.reason not in _MISMATCHES:
         return problem
     if (earlier := spec.model.earlier) is not None:
         hint = f"spec.model.from continues {earlier}, so the script must build the same model"
         return replace(problem, message=f"{problem.message} ({hint})")
-    if "claimName" in problem.message:
+    if old_image.has_import_hint(problem):
         return problem
     hint = (
         "spec.model.claimName imports a model as it is; to change a Hugging Face model, name it in "

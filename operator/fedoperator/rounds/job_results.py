@@ -12,6 +12,7 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.common import pod_commands
 from fedoperator.rounds import (
     absence,
     deadline,
@@ -238,8 +239,9 @@ def _name_scratch_claim(training: Training, name: str, problem: Problem) -> Prob
     party = training.spec.party(name)
     if party is None or party.scratch is None:
         return problem
-    claim = f"--folder pvc/{party.scratch.claim_name} -n {training.namespace}`"
-    return replace(problem, message=problem.message.replace(f"--folder {SCRATCH_PATH}`", claim))
+    claim = party.scratch.claim_name
+    message = pod_commands.point_to_claim(problem.message, SCRATCH_PATH, claim, training.namespace)
+    return replace(problem, message=message)
 
 
 def _add_network_hint(training: Training, problem: Problem) -> Problem:

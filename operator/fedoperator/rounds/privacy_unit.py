@@ -6,6 +6,7 @@ that such an image refuses before it reads anything. It is in no offer, and need
 
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.api.trainer import TrainerFields
+from fedoperator.rounds import old_image
 from fedoperator.rounds.observed import Problem
 from fedtrain.contract import DOCUMENT_ROLE, EVALUATE_ONLY, UNIT_UNCONFIRMED
 
@@ -30,6 +31,6 @@ def may_count_sentences(trainer: TrainerFields) -> bool:
 
 def explain_wait(failure: Problem) -> Problem | None:
     """What a failed task waits for, if it is a newer image or the owner's confirmation."""
-    if failure.reason == "BadRecipe" and f"columns: {DOCUMENT_ROLE} is not" in failure.message:
+    if old_image.lacks_document_role(failure):
         return UNSUPPORTED
     return failure if failure.reason == UNIT_UNCONFIRMED else None

@@ -1,6 +1,7 @@
 """Stores in a file how a workload of `fedtrain run` ended, in place of the conditions of a Job."""
 
 import json
+import re
 import signal
 from collections.abc import Sequence
 from datetime import datetime
@@ -14,6 +15,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import Exit, Message, Role
 
 _MESSAGE_LIMIT = 2**20
+_LOG_PATH = re.compile(r" \(logs/[^ ]+\.log\)$")
 
 
 def finished_status(
@@ -36,6 +38,11 @@ def finished_status(
     return TaskResult.from_exit_code(code, termination.reason, text, termination.result).apply_to(
         child
     )
+
+
+def omit_log_path(message: str) -> str:
+    """A failure's message without the path that `finished_status` adds, and child.json stores."""
+    return _LOG_PATH.sub("", message)
 
 
 def write(child: WorkloadStatus, run_dir: RunDir, pids: Sequence[int] = ()) -> None:

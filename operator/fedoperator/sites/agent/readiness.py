@@ -15,12 +15,13 @@ from fedoperator.api.consent import Blocker
 from fedoperator.common import backoff
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
+from fedoperator.rounds import old_image
 from fedoperator.rounds.observed import Problem, WorkloadState, WorkloadStatus
 from fedoperator.sites.agent import actions, observe, privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.state import Agent, ProbeRun
 from fedoperator.sites.agent.status_lines import format_status, format_title
-from fedoperator.sites.agent.steps import UNKNOWN_FIELD, next_step
+from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.records import probe_notes, storage
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import blockers, shown_request
@@ -139,8 +140,7 @@ def _judge(
     if workload.state is WorkloadState.SUCCEEDED:
         return privacy_ledgers.check_count(agent.folder, offer, consent.spec.give)
     problem = workload.problem or Problem(reason="Failed", message="")
-    is_unknown = problem.reason == "BadTask" and UNKNOWN_FIELD in problem.message
-    if is_unknown and repr(PROBE_FIELD) in problem.message:
+    if old_image.lacks_field(problem, PROBE_FIELD):
         why = "its fedtrain is older than 0.6.0"
         agent.log(f"{format_title(offer)} says that it is ready without trying, because {why}")
         return None

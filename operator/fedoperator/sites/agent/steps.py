@@ -55,8 +55,6 @@ _MESSAGES = {
 }
 _IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed", "NotSealed")
 """Why the agent withholds every update of an image, so that a retry would be in vain."""
-UNKNOWN_FIELD = "does not fit this version of fedtrain"
-"""What the trainers of all versions say about a task with a field that they do not know."""
 _OLD_IMAGE = "the site's fedtrain is too old for this task; upgrade the image or the package"
 
 
@@ -223,9 +221,10 @@ def _redact(problem: Problem) -> str:
 
 
 def _is_from_old_image(problem: Problem, offer: Offer | None) -> bool:
-    has_unknown_field = problem.reason == "BadTask" and UNKNOWN_FIELD in problem.message
+    if old_image.has_unknown_field(problem):
+        return True
     is_recipe = offer is not None and RecipeCommand.parse(offer.trainer) is not None
-    return has_unknown_field or (is_recipe and old_image.explain_failure(problem) is not None)
+    return is_recipe and old_image.explain_failure(problem) is not None
 
 
 def _failed_progress(

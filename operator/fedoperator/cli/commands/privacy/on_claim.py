@@ -16,7 +16,7 @@ from fedoperator.client.kube import Document, KubeClient
 from fedoperator.client.volumes import saved_settings, temporary_pod, training_pods
 from fedoperator.client.volumes.pod_exec import ExecError
 from fedoperator.client.volumes.temporary_pod import Mount
-from fedoperator.common import escape
+from fedoperator.common import escape, pod_commands
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import claims
 from fedoperator.sites.records.storage import CLAIM as SITE_CLAIM
@@ -49,8 +49,8 @@ def run(name: str, words: Sequence[str], options: argparse.Namespace) -> int:
         try:
             print(escape.lines(stream.finish().decode(errors="replace")), end="")
         except ExecError as error:  # a command in its message must work outside of the pod
-            outside = f"--folder pvc/{name} -n {server.namespace}`"
-            raise ExecError(str(error).replace(f"--folder {mount.path}`", outside)) from error
+            message = pod_commands.point_to_claim(str(error), mount.path, name, server.namespace)
+            raise ExecError(message) from error
     return 0
 
 

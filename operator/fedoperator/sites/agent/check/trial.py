@@ -5,7 +5,6 @@ doing or waiting for, so that it reads from top to bottom and never blocks the a
 """
 
 import json
-import re
 import shutil
 import time
 import uuid
@@ -24,6 +23,7 @@ from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
+from fedoperator.runtime import status_file
 from fedoperator.runtime.local_commands import NO_IMAGE, TRIAL_SCRATCH
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.check import line
@@ -49,7 +49,6 @@ Steps = Generator[str, None, T]
 _REQUEST_SECONDS = 20.0  # for measuring the line, and for sharing the outcome
 _ADMISSION_SECONDS = 30.0  # the allowlist is written a moment after the request
 _MIN_PATIENCE = 60  # seconds of waiting for an offer or a pod, however short the time limit
-_LOG_PATH = re.compile(r" \(logs/[^ ]+\.log\)$")
 _MAX_MESSAGE = 2000
 
 
@@ -484,7 +483,7 @@ def _has_global_model(found: Candidate) -> bool:
 def _explain_failure(problem: Problem | None) -> TrialFailed:
     if problem is None:
         return TrialFailed("ScriptFailed", "the script failed without a message")
-    message = _LOG_PATH.sub("", problem.message)  # the log is deleted with the trial
+    message = status_file.omit_log_path(problem.message)  # the log is deleted with the trial
     if problem.reason in ("ExchangeFull", SITE_DISK_FAILED):  # the site's own disk
         return TrialFailed(SITE_DISK_FAILED, f"{message}; make room in the agent's folder")
     return TrialFailed(problem.reason, message)
