@@ -22,5 +22,15 @@ class OptionError(UsageError):
         self.problem = problem
 
 
+class UnusableFileError(UsageError):
+    """A file that cannot be used. A caller whom the remedy does not suit shows only `cause`."""
+
+    def __init__(self, cause: str, remedy: str, detail: str = "") -> None:
+        suffix = f" ({detail})" if detail else ""
+        super().__init__(f"{cause}; {remedy}{suffix}")
+        self.cause = f"{cause}{suffix}"
+        self.remedy = remedy
+
+
 class UnreadableError(Exception):
     """A file cannot be used. The message is meant for the user."""

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from fedoperator.api.training import Training
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import UnusableFileError, UsageError
 from fedoperator.rounds import continuation
 from fedoperator.rounds.continuation import FIELD
 from fedoperator.runtime.run_directory import RunDir
@@ -29,8 +29,8 @@ def _read_folder(path: str) -> tuple[RunDir, Training]:
     folder = RunDir(Path(os.path.realpath(os.path.expanduser(path))))
     try:
         earlier = folder.read_training()
-    except UsageError as error:
-        raise UsageError(f"{FIELD}: {error}".replace("; use another --out", "")) from error
+    except UnusableFileError as error:
+        raise UsageError(f"{FIELD}: {error.cause}") from error
     if earlier is None:
         remedy = "name the --out folder of the earlier training"
         raise UsageError(f"{FIELD}: {folder.root} contains no training; {remedy}")

@@ -11,11 +11,10 @@ from fedoperator.local.console import Console
 from fedoperator.runtime import local_commands, processes
 from fedoperator.runtime.log_tail import LogTail
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.tracking import WARNING_PREFIX
 
 _FLUSH_TIMEOUT = 30.0
 """Maximum seconds that the tracker has to send the last rounds after the training is over."""
-_WARNING_PREFIX = "tracking: "
-"""Prefix of the tracker's lines that report a problem."""
 
 
 class TrackerProcess:
@@ -41,14 +40,17 @@ class TrackerProcess:
                 str(folder.root / "tracking"),
             )
         except OSError as error:
-            console.warn(f"{_WARNING_PREFIX}cannot start the tracker: {error.strerror}")
+            console.warn(f"{WARNING_PREFIX}cannot start the tracker: {error.strerror}")
 
     def forward_output(self) -> None:
         """Print the lines that the tracker has written since the last call of `forward_output`."""
         if self._process is None:
             return
         for line in self._lines.read_new_lines():
-            (self._console.warn if line.startswith(_WARNING_PREFIX) else self._console.info)(line)
+            if line.startswith(WARNING_PREFIX):
+                self._console.warn(line)
+            else:
+                self._console.info(line)
 
     def stop(self, should_kill: Callable[[], bool]) -> None:
         """Stop the tracker, giving it time to finish if the training has ended and `should_kill` is

@@ -7,7 +7,6 @@ from typing import Any
 from fedoperator.api import site
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.api.validation import validate
-from fedoperator.api.validation.immutability import IMMUTABLE
 from fedoperator.client import cluster_fields
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import NAMESPACE
@@ -23,7 +22,7 @@ def validate_training(document: dict[str, Any], old: Training | None) -> Trainin
     problems = validate.check_training(_previous_document(old, document), document)
     if problems:
         lines = [str(problem) for problem in problems]
-        if any(IMMUTABLE.partition(";")[0] in line for line in lines):
+        if any(problem.is_fixed for problem in problems):
             lines.append("use a different --out to start a new training")
         raise UsageError("\n".join(lines))
     name = document["metadata"].get("name")

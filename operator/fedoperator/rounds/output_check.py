@@ -16,7 +16,7 @@ from fedoperator.rounds import exchange_setup, last_failure, retry, training_sta
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import VOLUME_CONFLICT, Failure, Problem
 from fedoperator.rounds.plan import Event
-from fedtrain.contract import OUTPUT_CHECKED, OUTPUT_UNCHECKED, Role
+from fedtrain.contract import OUTPUT_CHECKED, OUTPUT_FAULTS, OUTPUT_UNCHECKED, Role
 
 CONDITION = "OutputWarning"
 PATIENCE = timedelta(minutes=5)
@@ -126,7 +126,7 @@ def _is_doubtful(task: TaskStatus) -> bool:
 def _has_found_problem(task: TaskStatus) -> bool:
     """Whether the last attempt that ended found a problem that is certain."""
     reason = last_failure.read(task).reason
-    return reason in _OVER_LIMIT or (reason.startswith("Output") and not _is_doubtful(task))
+    return reason in _OVER_LIMIT or (reason in OUTPUT_FAULTS and not _is_doubtful(task))
 
 
 def _give_up(task: TaskStatus, cause: str) -> TaskStatus:

@@ -38,9 +38,11 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.common import fast_yaml
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import UnusableFileError, UsageError
 from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
+
+_START_OVER = "use another --out"
 
 NAMESPACE = "local"
 _BASE_FOLDER_FILE = "base-folder.txt"
@@ -128,7 +130,7 @@ class RunDir:
         return False
 
     def read_training(self) -> Training | None:
-        """The training in DIR, or None if DIR is new. Raises UsageError."""
+        """The training in DIR, or None if DIR is new. Raises UnusableFileError."""
         document = self._load(self.root / "training.yaml")
         if document is None:
             return None
@@ -197,15 +199,15 @@ class RunDir:
         except FileNotFoundError:
             return None
         except (OSError, ValueError, yaml.YAMLError) as error:
-            raise UsageError(f"{path} cannot be read: {error}; use another --out") from error
+            raise UnusableFileError(f"{path} cannot be read: {error}", _START_OVER) from error
 
     @contextlib.contextmanager
     def _parsing(self, name: str) -> Iterator[None]:
         try:
             yield
         except (pydantic.ValidationError, KeyError, TypeError) as error:
-            message = f"{self.root / name} was written by another version; use another --out"
-            raise UsageError(f"{message} ({error})") from error
+            cause = f"{self.root / name} was written by another version"
+            raise UnusableFileError(cause, _START_OVER, detail=str(error)) from error
 
 
 def _lock(file: int) -> None:

@@ -4,3 +4,6 @@
 has and sends the rest in order, so the sender can be killed and restarted at any point, and no
 training waits for it.
 """
+
+WARNING_PREFIX = "tracking: "
+"""Prefix of lines about a tracker's problems, by which `fedtrain run` recognizes them."""

@@ -84,7 +84,7 @@ def test_a_training_of_another_name_is_offered_it_and_says_so(site: Site) -> Non
     last, new = site.consents.read(NAME), site.consents.read("other.hospital-a")
     spec = earlier.propose_spec(new, last, datetime.now(UTC))
     assert spec.live_loss
-    assert "live loss" in earlier.describe_kept(new, spec, last)
+    assert "live loss" in earlier.find_kept(new, spec, last).describe()
     downgraded = new.with_status(context=RequestContext(can_set_person=True))
     assert earlier.propose_spec(downgraded, last, datetime.now(UTC)).live_loss is None
 

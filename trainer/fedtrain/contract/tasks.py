@@ -330,6 +330,13 @@ OUTPUT_CHECKED = "OutputChecked"
 OUTPUT_UNCHECKED = "OutputUnchecked"
 """Reason of the warning that the output could not be checked."""
 
+OUTPUT_EXISTS = "OutputExists"
+OUTPUT_FAILED = "OutputFailed"
+OUTPUT_FULL = "OutputFull"
+OUTPUT_NOT_WRITABLE = "OutputNotWritable"
+OUTPUT_FAULTS = (OUTPUT_EXISTS, OUTPUT_FAILED, OUTPUT_FULL, OUTPUT_NOT_WRITABLE)
+"""Reasons of failures that the output itself has caused, rather than its pod or node."""
+
 
 Task = (
     ParticipantTask

@@ -41,10 +41,14 @@ FLOATING = frozenset({"F64", "F32", "F16", "BF16"})
 
 
 class TensorFileError(ValueError):
-    """A safetensors file is unusable; `reason` names the fault in one CamelCase word."""
+    """A safetensors file is unusable; `reason` names the fault in one CamelCase word.
 
-    def __init__(self, reason: str, message: str) -> None:
+    `file` is the file's name, if the message begins with it.
+    """
+
+    def __init__(self, reason: str, message: str, *, file: str | None = None) -> None:
         super().__init__(message[:300])
+        self.file = file
         self.reason = reason
 
 

@@ -142,7 +142,7 @@ def _open_file(path: Path, links: bool) -> TensorFile:
     except TensorFileError as error:
         if error.reason in ("NotARegularFile", "HardLinked"):
             raise
-        named = str(error) if str(error).startswith(path.name) else f"{path.name}: {error}"
+        named = str(error) if error.file == path.name else f"{path.name}: {error}"
         raise TensorFileError(error.reason, git_lfs.explain_pointer(path) or named) from None
 
 

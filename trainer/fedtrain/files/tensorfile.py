@@ -83,14 +83,16 @@ def open_regular(
         if error.errno not in reasons:
             raise
         reason, why = reasons[error.errno]
-        raise TensorFileError(reason, f"{shown} {why}") from None
+        raise TensorFileError(reason, f"{shown} {why}", file=shown) from None
     status = os.fstat(fd)
     if not stat.S_ISREG(status.st_mode):
         os.close(fd)
-        raise TensorFileError("NotARegularFile", f"{shown} is not a regular file")
+        raise TensorFileError("NotARegularFile", f"{shown} is not a regular file", file=shown)
     if one_name and status.st_nlink > 1:
         os.close(fd)
-        raise TensorFileError("HardLinked", f"{shown} has {status.st_nlink} hard links, not one")
+        raise TensorFileError(
+            "HardLinked", f"{shown} has {status.st_nlink} hard links, not one", file=shown
+        )
     return fd
 
 
@@ -107,7 +109,9 @@ def read_text(
         size = os.fstat(fd).st_size
         if size > limit:
             shown = os.path.basename(os.fspath(name))
-            raise TensorFileError("SizeMismatch", f"{shown} has {size} bytes; the limit is {limit}")
+            raise TensorFileError(
+                "SizeMismatch", f"{shown} has {size} bytes; the limit is {limit}", file=shown
+            )
         text = bytearray(size)
         read_exactly(fd, 0, memoryview(text))
         return text.decode()

@@ -39,7 +39,7 @@ def _require_modules(task: contract.OutputTask, root: Path, *, is_pod: bool) -> 
                 "training and set spec.trainer.image to one that has it, or remove output.merge"
             )
         if message:
-            raise ContractError("OutputFailed", message)
+            raise ContractError(contract.OUTPUT_FAILED, message)
 
 
 def _is_quantized(config: Path) -> bool:

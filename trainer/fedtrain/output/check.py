@@ -12,6 +12,7 @@ from pathlib import Path
 from fedtrain.contract import (
     HEAD_CONFIG_FILE,
     OUTPUT_CHECKED,
+    OUTPUT_FULL,
     OUTPUT_UNCHECKED,
     Message,
     OutputTask,
@@ -154,7 +155,7 @@ def _compare_space(task: OutputTask, folder: Path, size: int, *, is_exact: bool)
     what = f"the model takes about {_format(size)}, but the claim {task.claim} has"
     if is_exact and size > space.total:
         remedy = f"enlarge it, choose another spec.output.claimName, {volume.WAY_OUT}"
-        raise ExchangeError("OutputFull", f"{what} only {_format(space.total)} in all; {remedy}")
+        raise ExchangeError(OUTPUT_FULL, f"{what} only {_format(space.total)} in all; {remedy}")
     remedy = "enlarge it or free some space before the last round ends"
     yield "OutputMayNotFit", f"{what} {_format(space.free)} free; {remedy}"
 

@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
-from fedtrain.contract import OUTPUT_RECEIPT_FILE, TEMPORARY_PREFIX, OutputTask
+from fedtrain.contract import OUTPUT_EXISTS, OUTPUT_RECEIPT_FILE, TEMPORARY_PREFIX, OutputTask
 from fedtrain.errors import ContractError
 from fedtrain.files import publication
 
@@ -53,7 +53,7 @@ def require_free(task: OutputTask, target: Path) -> None:
         f"{task.path} on the claim {task.claim} already has other files, which are never "
         f"overwritten; move them, choose another spec.output.path, {WAY_OUT}"
     )
-    raise ContractError("OutputExists", message)
+    raise ContractError(OUTPUT_EXISTS, message)
 
 
 def name_temporary(task: OutputTask, folder: Path) -> Path:

@@ -10,7 +10,14 @@ from pathlib import Path
 
 from fedtrain import export
 from fedtrain.cards import model_card, recipe_file
-from fedtrain.contract import OUTPUT_RECEIPT_FILE, Message, OutputTask
+from fedtrain.contract import (
+    OUTPUT_FAILED,
+    OUTPUT_FULL,
+    OUTPUT_NOT_WRITABLE,
+    OUTPUT_RECEIPT_FILE,
+    Message,
+    OutputTask,
+)
 from fedtrain.errors import ContractError, ExchangeError, is_disk_full
 from fedtrain.files import publication
 from fedtrain.output import volume
@@ -43,7 +50,7 @@ def explain_failures(task: OutputTask) -> Iterator[None]:
         yield
     except ValueError as error:
         message = f"cannot export the model: {error}. Correct the training's fields, {WAY_OUT}"
-        raise ContractError("OutputFailed", message) from error
+        raise ContractError(OUTPUT_FAILED, message) from error
     except OSError as error:
         raise _explain_failure(task, error) from error
 
@@ -60,7 +67,7 @@ def _publish(task: OutputTask, model: Path, target: Path, base: str | None) -> N
 def require_mergeable(model: Path) -> None:
     if not any((model / name).exists() for name in _CONFIG_FILES):
         message = "the model is not one of Transformers or PEFT; remove spec.output.merge"
-        raise ContractError("OutputFailed", message)
+        raise ContractError(OUTPUT_FAILED, message)
 
 
 def export_model(task: OutputTask, model: Path, out: Path, base: str | None) -> None:
@@ -111,10 +118,8 @@ def _seal(folder: Path) -> None:
 def _explain_failure(task: OutputTask, error: OSError) -> Exception:
     if is_disk_full(error):
         remedy = f"enlarge it or free some space, {WAY_OUT}"
-        return ExchangeError("OutputFull", f"the claim {task.claim} is full: {remedy}")
+        return ExchangeError(OUTPUT_FULL, f"the claim {task.claim} is full: {remedy}")
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
         what = f"uid {os.getuid()} cannot write to the claim {task.claim}: {error}"
-        return ExchangeError("OutputNotWritable", f"{what}; correct its permissions, {WAY_OUT}")
-    return ContractError(
-        "OutputFailed", f"cannot export the model: {error}; repair that, {WAY_OUT}"
-    )
+        return ExchangeError(OUTPUT_NOT_WRITABLE, f"{what}; correct its permissions, {WAY_OUT}")
+    return ContractError(OUTPUT_FAILED, f"cannot export the model: {error}; repair that, {WAY_OUT}")

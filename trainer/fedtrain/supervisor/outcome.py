@@ -20,6 +20,7 @@ from types import TracebackType
 from fedtrain.common import atomic
 from fedtrain.contract import OUTCOME_ENV, Exit, Message, Role
 from fedtrain.errors import FedtrainError
+from fedtrain.log import PREFIX
 from fedtrain.supervisor import gpu_errors
 
 NO_SUBMIT = (
@@ -302,7 +303,7 @@ def _decide_without_outcome(result: CommandResult) -> Verdict:
 def _last_error_line(result: CommandResult) -> str:
     """The error line of argparse, or the last line of the log, for a failure without exception."""
     lines = [line.strip() for line in result.tail.splitlines() if line.strip(" =-")]
-    lines = [line for line in lines if not line.startswith("fedtrain: ")]
+    lines = [line for line in lines if not line.startswith(PREFIX)]
     errors = [line for line in lines if ": error: " in line]
     last = (errors or lines)[-1:]
     return ": ".join([f"the command exited with {result.code}", *last])

@@ -140,6 +140,13 @@ def is_equal(old: Any, new: Any) -> bool:
     return bool(old == new)
 
 
+def is_fixed(field: str, spec: TrainingSpec) -> bool:
+    """Whether a training that has started allows no change at all of the field with this path."""
+    if field == "spec.rounds":
+        return spec.budget is not None
+    return field in map(_api_path, IMMUTABLE_FIELDS)
+
+
 def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tuple[str, str]]:
     """(field, message) for each change that `transition_rules` rejects."""
     for name in IMMUTABLE_FIELDS:

@@ -76,9 +76,11 @@ def describe_error(detail: pydantic_core.ErrorDetails, spec: Schema) -> str:
     optional = path[-1] in parent.get("properties", {}) and path[-1] not in parent.get(
         "required", ()
     )
-    remedy = _suggest_fix(kind, value, schema)
-    left_out = _suggest_omitting(schema) if optional and not remedy.endswith("?") else ""
-    return f"{format_value(value)} {_describe_fault(kind, schema)}; {remedy}{left_out}"
+    fault = f"{format_value(value)} {_describe_fault(kind, schema)}"
+    if (guess := _guess_value(kind, value, schema)) is not None:
+        return f"{fault}; {guess}"
+    left_out = _suggest_omitting(schema) if optional else ""
+    return f"{fault}; {_suggest_fix(kind, value, schema)}{left_out}"
 
 
 def _subschema(schema: Schema, path: Path) -> Schema:
@@ -124,18 +126,27 @@ def _describe_expected(schema: Schema) -> str:
     return noun
 
 
-def _suggest_fix(kind: str, value: object, schema: Schema) -> str:
+def _guess_value(kind: str, value: object, schema: Schema) -> str | None:
+    """A question that names the value that was probably meant, if there is one."""
     if "enum" in schema:
         near = closest_match(value, schema["enum"])
-        return f"did you mean {near}?" if near else "use one of these"
-    if kind in ("string_too_long", "string_too_short") and isinstance(value, str):
-        return _suggest_bounds(len(value), schema, "Length")
-    if isinstance(value, int | float) and not isinstance(value, bool) and "minimum" in schema:
-        return _suggest_bounds(value, schema, "imum")
+        return f"did you mean {near}?" if near else None
+    if kind in ("string_too_long", "string_too_short"):
+        return None
     if schema.get("title", "").startswith("fingerprint") and isinstance(value, str):
         digits = "".join(value.split())  # `fedtrain keys` prints them in groups
         if digits != value and re.fullmatch(schema["pattern"], digits.lower()):
             return f"it has spaces, so did you mean {digits.lower()}?"
+    return None
+
+
+def _suggest_fix(kind: str, value: object, schema: Schema) -> str:
+    if "enum" in schema:
+        return "use one of these"
+    if kind in ("string_too_long", "string_too_short") and isinstance(value, str):
+        return _suggest_bounds(len(value), schema, "Length")
+    if isinstance(value, int | float) and not isinstance(value, bool) and "minimum" in schema:
+        return _suggest_bounds(value, schema, "imum")
     if "example" in schema:
         return f"write it like {schema['example']}"
     match schema["type"]:

@@ -51,12 +51,14 @@ class FieldProblem:
         field: its path, as kubectl writes it.
         message: what is wrong, and the remedy.
         operator_only: the API server accepts the object, so the operator reports it in a condition.
+        is_fixed: the field has changed, which it cannot once the training has started.
     """
 
     field: str
     value: object
     message: str
     operator_only: bool = False
+    is_fixed: bool = False
 
     def __str__(self) -> str:
         return f"{self.field}: {self.message}"
@@ -385,4 +387,4 @@ def _check_immutable(old: dict[str, Any] | None, new: TrainingSpec) -> Iterator[
         # If only an older version of fedtrain accepts the stored spec, every field may change.
         return
     for field, message in immutability.find_forbidden_changes(before, new):
-        yield FieldProblem(field, None, message)
+        yield FieldProblem(field, None, message, is_fixed=immutability.is_fixed(field, new))

@@ -87,6 +87,7 @@ class Describer:
         tried = self._find_tried(consent, proposed)
         give = self._find_draft(consent) or tried or proposed.give
         spec = self.site.add_identity(proposed.replace(give=give))
+        kept = earlier.find_kept(consent, spec, last)
         assert spec.allow is not None
         shown = self.site.add_roster(consent, spec)
         found = changes.compare(shown, last, None if self.site.on_cluster else self.root, spec)
@@ -116,7 +117,7 @@ class Describer:
             ledger=spec.give.ledger or DEFAULT_LEDGER,
             comparison="" if found is None else found.headline,
             changes=() if found is None else found.items,
-            kept=earlier.describe_kept(consent, spec, last) or "",
+            kept=f"Kept {kept.describe()}" if kept else "",
             trial=trial,
         )
         return self._add_blockers(request, shown)

@@ -195,10 +195,9 @@ def _send(client: GatewayClient, request: JoinRequest) -> str:
             read=lambda response: JoinAnswer.from_document(read_json(response)),
         )
     except errors.GatewayUntrusted as error:
-        cause = str(error).partition("; ")[0]
         raise UsageError(
             f"the gateway has another certificate than the invitation allows, so nothing was sent: "
-            f"{cause}; tell the coordinator, or pass --ca if a proxy of yours inspects TLS"
+            f"{error.cause}; tell the coordinator, or pass --ca if a proxy of yours inspects TLS"
         ) from error
     except errors.GatewayError as error:
         is_rejected = isinstance(error, errors.GatewayRejected)

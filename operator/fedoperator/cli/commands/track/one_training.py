@@ -11,6 +11,7 @@ import time
 from fedoperator.api.training import Training
 from fedoperator.client import training_reader
 from fedoperator.common.errors import UsageError
+from fedoperator.tracking import WARNING_PREFIX
 from fedoperator.tracking.mlflow import MlflowTracker, redact
 from fedoperator.tracking.retrying import Output, RetryingTracker
 from fedoperator.tracking.sync import Sink, TrackerRejected
@@ -22,8 +23,6 @@ POLL_INTERVAL = 1.0
 """Seconds between two reads of the training."""
 FLUSH_TIMEOUT = 5.0
 """Seconds to keep trying an unavailable tracker after the training has ended."""
-WARNING_PREFIX = "tracking: "
-"""Prefix of lines about a tracker's problems, by which `fedtrain run` recognizes them."""
 
 
 def run(options: argparse.Namespace) -> int:

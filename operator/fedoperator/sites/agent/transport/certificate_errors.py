@@ -32,16 +32,16 @@ def explain(
         what = _describe_expiry(chain, pool.trust, now)
         return CertificateExpired(f"{subject} {what}, unless this machine's clock is ahead")
     if error.verify_code == _NOT_YET_VALID:
-        what = f"{_describe_start(chain, now)}; check whether this machine's clock is behind"
+        what, remedy = _describe_start(chain, now), "check whether this machine's clock is behind"
     elif error.verify_code in _WRONG_NAME:
-        what = _describe_names(chain)
+        what, remedy = _explain_names(chain)
     elif error.verify_code in _UNKNOWN_ISSUER:
         issuer = chain[0].issuer if chain else "an unknown CA"
         remedy = _advise_on_issuer(chain, pool.trust)
-        what = f"was issued by {issuer}, which is not trusted ({error.verify_message}); {remedy}"
+        what = f"was issued by {issuer}, which is not trusted ({error.verify_message})"
     else:
-        what = f"is not valid ({error.verify_message}); its owner must replace it"
-    return GatewayUntrusted(f"{subject} {what}")
+        what, remedy = f"is not valid ({error.verify_message})", "its owner must replace it"
+    return GatewayUntrusted(f"{subject} {what}", remedy)
 
 
 def _describe_expiry(chain: Sequence[Certificate], trust: Trust, now: datetime) -> str:
@@ -67,11 +67,12 @@ def _describe_start(chain: Sequence[Certificate], now: datetime) -> str:
     return what if early is chain[0] else f"depends on the CA {early.subject}, which {what}"
 
 
-def _describe_names(chain: Sequence[Certificate]) -> str:
+def _explain_names(chain: Sequence[Certificate]) -> tuple[str, str]:
+    """What is wrong with the certificate's names, and the remedy."""
     if chain and not chain[0].names:
-        return "has no subjectAltName; its owner must replace it with one that lists this address"
+        return "has no subjectAltName", "its owner must replace it with one that lists this address"
     names = ", ".join(chain[0].names) if chain else "another address"
-    return f"is for {names}; use the address in the certificate"
+    return f"is for {names}", "use the address in the certificate"
 
 
 def _advise_on_issuer(chain: Sequence[Certificate], trust: Trust) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 import urllib3
 from urllib3.util import Url
 
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import UnusableFileError
 from fedoperator.sites.agent.transport.errors import GatewayUntrusted
 from fedoperator.sites.agent.transport.proxy_settings import Proxy, find_proxy
 from fedoperator.sites.agent.transport.trust import Trust
@@ -40,15 +40,15 @@ class GatewayPool:
             if (stamp := self.trust.read_stamp()) != self._stamp:
                 try:
                     self._pool = create_pool(self.address, self.trust, self.proxy)
-                except UsageError as error:
-                    raise GatewayUntrusted(str(error)) from error
+                except UnusableFileError as error:
+                    raise GatewayUntrusted(error.cause, error.remedy) from error
                 self._stamp = stamp
             pool = self._pool
         return pool.urlopen(method, url, **options)
 
 
 def create_pool(address: Url, trust: Trust, proxy: Proxy | None) -> urllib3.PoolManager:
-    """A pool of connections to the gateway. Raises UsageError."""
+    """A pool of connections to the gateway. Raises UnusableFileError."""
     settings: dict[str, Any] = {
         "ssl_context": trust.create_context() if address.scheme == "https" else None,
         "cert_reqs": "CERT_REQUIRED",

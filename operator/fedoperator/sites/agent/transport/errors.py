@@ -7,6 +7,8 @@ from fedoperator.common import escape
 PROXY_REFUSES = "ProxyRefuses"
 """Reason of a request that a proxy or firewall has rejected in place of the gateway."""
 
+_MAX_MESSAGE = 1000
+
 
 class GatewayError(Exception):
     """A request failed. The message may quote the gateway or a proxy, so it is escaped."""
@@ -17,7 +19,7 @@ class GatewayError(Exception):
         cls.reason = cls.__name__
 
     def __init__(self, message: str) -> None:
-        super().__init__(escape.line(message[:1000]))
+        super().__init__(escape.line(message[:_MAX_MESSAGE]))
 
 
 class GatewayUnavailable(GatewayError):
@@ -38,6 +40,10 @@ class GatewayAway(GatewayUnavailable):
 
 class GatewayUntrusted(GatewayUnavailable):
     """The gateway's certificate is not valid, so the agent has sent nothing."""
+
+    def __init__(self, cause: str, remedy: str) -> None:
+        super().__init__(f"{cause}; {remedy}")
+        self.cause = escape.line(cause[:_MAX_MESSAGE])
 
 
 class CertificateExpired(GatewayUnavailable):

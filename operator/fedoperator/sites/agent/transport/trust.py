@@ -4,7 +4,7 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.common.errors import UsageError
+from fedoperator.common.errors import UnusableFileError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 
 _VERIFY_FLAGS = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -43,19 +43,20 @@ class Trust:
         return read_stamp(self.find_file() or ssl.get_default_verify_paths().cafile or "")
 
     def create_context(self) -> ssl.SSLContext:
-        """A context that verifies the gateway. Raises UsageError."""
+        """A context that verifies the gateway. Raises UnusableFileError."""
         file = self.find_file()
         try:
             context = ssl.create_default_context(cafile=file)
         except OSError as error:
             why = "no certificates" if isinstance(error, ssl.SSLError) else error.strerror
-            raise UsageError(f"{file}: {why}; name a PEM file with the CA's certificate") from error
+            remedy = "name a PEM file with the CA's certificate"
+            raise UnusableFileError(f"{file}: {why}", remedy) from error
         context.verify_flags = _VERIFY_FLAGS
         return context
 
     def create_proxy_context(self) -> ssl.SSLContext:
         """A context that verifies an https:// proxy. The proxy only carries the gateway's TLS, and
-        rarely has the same CA, so the system's CAs count as well. Raises UsageError."""
+        rarely has the same CA, so the system's CAs count as well. Raises UnusableFileError."""
         context = self.create_context()
         if self.find_file() is not None:
             context.load_default_certs()

@@ -14,10 +14,10 @@ WARNING = "WARNING"
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """What a question says about the last consent. kept: see `earlier.describe_kept`."""
+    """What a question says about the last consent."""
 
     changes: Changes | None = None
-    kept: str | None = None
+    kept: earlier.Kept | None = None
 
 
 def build(
@@ -25,7 +25,7 @@ def build(
 ) -> Comparison:
     """The comparison for the answer `spec`; see `changes.compare`."""
     found = changes.compare(consent, last, out, spec)
-    return Comparison(found, earlier.describe_kept(consent, spec, last))
+    return Comparison(found, earlier.find_kept(consent, spec, last))
 
 
 def format_changes(found: Changes) -> list[str]:
@@ -41,7 +41,7 @@ def format_changes(found: Changes) -> list[str]:
 def list_reminders(comparison: Comparison) -> Iterator[layout.Row]:
     """The rows next to the prompt, since the changes themselves may have left the screen."""
     if comparison.kept:
-        yield "Kept", comparison.kept.removeprefix("Kept ")
+        yield "Kept", comparison.kept.describe()
     items = () if comparison.changes is None else comparison.changes.items
     if topics := dict.fromkeys(change.topic.lower() for change in items):
         yield "Changed", f"{', '.join(topics)}; see the top of this request"

@@ -1,6 +1,7 @@
 """Finds the owner's last consent for a participant, and offers its settings for a new training."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from fedoperator.api.consent import AllowedTraining, ConsentSpec, RequestContext, SiteSettings
@@ -24,6 +25,18 @@ _SETTINGS = {
 }
 """The fields of spec.give that a new training can keep. It cannot keep `folder`, because the
 request has the digests of the scripts in the agent's own folder."""
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """The settings, in the owner's words, that an answer takes from the consent `source`."""
+
+    source: str
+    settings: tuple[str, ...]
+
+    def describe(self) -> str:
+        """The text that follows the word "Kept"."""
+        return f"from your consent to {self.source}: {', '.join(self.settings)}."
 
 
 def find(consent: Consent, others: Iterable[Consent]) -> Consent | None:
@@ -105,13 +118,13 @@ def propose_spec(consent: Consent, last: Consent | None, until: datetime) -> Con
     return spec
 
 
-def describe_kept(consent: Consent, spec: ConsentSpec, last: Consent | None) -> str | None:
+def find_kept(consent: Consent, spec: ConsentSpec, last: Consent | None) -> Kept | None:
     """What `spec` has taken from a consent of another name, if anything."""
     if last is None or last.name == consent.name:
         return None
     own, new, old = (_list_settings(one) for one in (consent.spec, spec, last.spec))
     kept = [name for name, value in new.items() if value == old.get(name) != own.get(name)]
-    return f"Kept from your consent to {last.name}: {', '.join(kept)}." if kept else None
+    return Kept(last.name, tuple(kept)) if kept else None
 
 
 def _list_settings(spec: ConsentSpec) -> dict[str, object]:
