@@ -6,8 +6,9 @@ count, which all later probes and tasks reuse. Nothing of it is reported: `early
 outcome into a yes or no, and only the owner learns the cause.
 """
 
+import enum
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
@@ -39,6 +40,16 @@ _FIRST_WAIT, _LONGEST_WAIT = timedelta(seconds=15), timedelta(minutes=15)
 _TOO_SLOW = Problem(reason="TimeLimit", message="the task did not reach its first step in time")
 
 
+class ProbeAction(enum.Enum):
+    """What the agent does next for a probe that may run."""
+
+    START = "fetch the models, or start the processes"
+    CLEAR = "end the processes of other terms, or of another agent"
+    WATCH = "tell the owner that the processes are running"
+    WAIT = "wait"
+    CONFIRM = "say that the first task will run"
+
+
 def build_probe(request: OfferedTask) -> OfferedTask | None:
     """The probe that would answer a request, once there is an initial model."""
     if request.offer is None or not request.is_awaited or request.model is None:
@@ -58,45 +69,87 @@ def is_required(request: OfferedTask, consent: Consent | None) -> bool:
     return request.is_awaited and shown is not None and bool(shown.probes)
 
 
+def may_run(probe: OfferedTask, decision: ConsentDecision, noted: Sequence[Blocker]) -> bool:
+    """Whether the probe is required, and blocked by nothing but what it has `noted` itself."""
+    is_blocked = any(blocker not in noted for blocker in decision.blockers)
+    return not is_blocked and is_required(probe, decision.consent)
+
+
+def next_action(run: ProbeRun, workload: WorkloadStatus | None, *, has_gaps: bool) -> ProbeAction:
+    """`has_gaps`: whether the ledger lacks earlier trainings, which the owner must settle first."""
+    if has_gaps or run.passed is False:
+        return ProbeAction.WAIT
+    if run.passed:
+        return ProbeAction.CONFIRM
+    if workload is None:
+        return ProbeAction.START
+    if run.has_started:
+        return ProbeAction.WATCH
+    return ProbeAction.WAIT if workload.deleting else ProbeAction.CLEAR
+
+
 def advance(agent: Agent, probe: OfferedTask, decision: ConsentDecision) -> tuple[bool, str]:
     """Take the probe's next step. Returns whether it has passed, and a line for the owner, if the
     request's blockers do not say it all. Raises OSError."""
     offer, consent, root = probe.offer, decision.consent, agent.folder.root
     assert offer is not None
     noted = probe_notes.read(root, offer)
-    is_blocked = any(blocker not in noted for blocker in decision.blockers)
     workload = agent.runner.statuses().get(offer.id)
-    if consent is None or is_blocked or not is_required(probe, consent):
-        if workload is not None and not workload.finished and not workload.deleting:
-            agent.runner.stop(workload)
-            agent.records[offer.id].probe = None
+    if consent is None or not may_run(probe, decision, noted):
+        _cancel(agent, offer, workload)
         return False, ""
-    terms = offer, consent.spec.replace(check=None)
-    run = agent.records[offer.id].probe
-    if run is None or run.terms != terms:
-        run = agent.records[offer.id].probe = ProbeRun(terms=terms)
-    if run.has_started and run.passed is None:
-        _follow(agent, run, offer, consent, workload)
+
+    run = _update_run(agent, offer, consent, workload)
     gaps = privacy_ledgers.check_history(agent.folder, offer, consent.spec.give)
     probe_notes.write(root, offer, gaps or run.failure)
+
+    action = next_action(run, workload, has_gaps=bool(gaps))
+    if action is ProbeAction.START:
+        return False, _start(agent, run, offer, decision)
+    if action is ProbeAction.WATCH:
+        assert workload is not None
+        return False, _describe_running(offer, workload)
+    if action is ProbeAction.CLEAR:
+        assert workload is not None
+        agent.runner.stop(workload)
+    return action is ProbeAction.CONFIRM, ""
+
+
+def _cancel(agent: Agent, offer: Offer, workload: WorkloadStatus | None) -> None:
+    if workload is not None and not workload.finished and not workload.deleting:
+        agent.runner.stop(workload)
+        agent.records[offer.id].probe = None
+
+
+def _update_run(
+    agent: Agent, offer: Offer, consent: Consent, workload: WorkloadStatus | None
+) -> ProbeRun:
+    """How far the probe has got. It starts over under new terms, and some time after a failure."""
+    record, terms = agent.records[offer.id], (offer, consent.spec.replace(check=None))
+    run = record.probe
+    if run is None or run.terms != terms:
+        run = record.probe = ProbeRun(terms=terms)
+    if run.has_started and run.passed is None:
+        _follow(agent, run, offer, consent, workload)
     if run.passed is False and time.monotonic() >= run.retry_at:
         run.has_started, run.passed = False, None
-    if gaps or run.passed is not None:
-        return bool(run.passed) and not gaps, ""
-    if not run.has_started and workload is not None:  # it is from other terms, or another agent
-        if not workload.deleting:
-            agent.runner.stop(workload)
-        return False, ""
-    decision = replace(decision, blockers=())
-    state = observe.observe_task(agent, offer.id, workload, decision)
-    if workload is None:
-        step = replace(next_step(state), progress=None)
-        run.has_started = actions.take_step(agent, offer.id, state, step, consent)
-        run.running_since = time.monotonic()
-        return False, format_status(offer.id, state, step, agent.consents.flags)
-    problem = None if workload.finished else workload.problem
-    wait = "" if problem is None else f"; waiting: {problem.reason}: {problem.message}"
-    return False, f"{format_title(offer)} is running its first task up to the first step{wait}"
+    return run
+
+
+def _start(agent: Agent, run: ProbeRun, offer: Offer, decision: ConsentDecision) -> str:
+    """Take the step that a task would, without reporting it. Returns a line for the owner."""
+    state = observe.observe_task(agent, offer.id, None, replace(decision, blockers=()))
+    step = replace(next_step(state), progress=None)
+    run.has_started = actions.take_step(agent, offer.id, state, step, decision.consent)
+    run.running_since = time.monotonic()
+    return format_status(offer.id, state, step, agent.consents.flags)
+
+
+def _describe_running(offer: Offer, workload: WorkloadStatus) -> str:
+    line = f"{format_title(offer)} is running its first task up to the first step"
+    if workload.finished or workload.problem is None:
+        return line
+    return f"{line}; waiting: {workload.problem.reason}: {workload.problem.message}"
 
 
 def _follow(
