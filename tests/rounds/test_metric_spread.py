@@ -81,6 +81,12 @@ def test_nobody_is_worse_than_the_worst_or_better_than_the_best(values, metric):
             assert found.best.name <= name
 
 
+def test_the_worst_is_named_for_a_metric_with_an_equals_sign():
+    cluster = a_cluster(rounds=1, evaluation=ALL)
+    measured(cluster, {1: {"north": 0.5, "south": 0.9, "east": 0.7}}, "recall@k=5")
+    assert cluster.round(1).status.worst == "north recall@k=5=0.5"
+
+
 def test_a_single_evaluator_is_not_reported_as_the_worst():
     cluster = a_cluster(rounds=1, evaluation={"by": "north"}).run_to_end()
     assert cluster.round(1).status.worst == ""
