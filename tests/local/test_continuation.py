@@ -82,6 +82,9 @@ def test_a_name_must_lead_to_exactly_one_folder(copied):
         pin(copied.folder, "other")
     with pytest.raises(UsageError, match=r"spec\.model\.from: .* contains no training"):
         pin(copied.folder, str(copied.folder))
+    with pytest.raises(UsageError, match=r"spec\.model\.from: .* cannot be read") as unreadable:
+        pin(copied.folder, str(copied.folder / "manifests"))
+    assert "--out" not in str(unreadable.value)  # another --out would not help
     shutil.copytree(copied.out, again := copied.folder / "again")
     with pytest.raises(UsageError, match=r"spec\.model\.from: several folders"):
         pin(copied.folder, "linear")
