@@ -5,7 +5,7 @@
     python -m benchmarks.private --recipes FOLDER       # instead, LoRA steps of the recipes
 
 Each contender trains in a process of its own, and they take turns. FOLDER has test.csv of
-Banking77; `benchmarks.labeling` says where it comes from.
+Banking77; `benchmarks.labeling.first_run` says where it comes from.
 """
 
 import argparse

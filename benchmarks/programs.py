@@ -4,7 +4,6 @@ from devcluster import packages, shell
 
 DEBIAN_PACKAGES = {
     "cc": "gcc",
-    "curl": "curl",
     "ip": "iproute2",
     "nginx": "nginx-light",
     "nsenter": "util-linux",

@@ -1,1 +1,1 @@
-"""Compares the recipes for classifying and tagging with Transformers' Trainer on pooled data."""
+"""Measures the accuracy of a classifier with the settings that `fedtrain init` chooses."""

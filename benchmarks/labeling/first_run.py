@@ -2,8 +2,9 @@
 
     python -m benchmarks.labeling.first_run --data FOLDER   # 15 minutes on two cores
 
-FOLDER has Banking77; `benchmarks.labeling` says where it comes from. Each row runs `fedtrain init`,
-`run` and `predict` with nothing edited.
+Each row runs `fedtrain init`, `run` and `predict` with nothing edited. The data set is Banking77,
+by Casanueva, Temčinas, Gerz, Henderson and Vulić (PolyAI, 2020, CC BY 4.0). FOLDER has train.csv
+and test.csv from banking_data/ of github.com/PolyAI-LDN/task-specific-datasets.
 """
 
 import argparse
@@ -13,24 +14,32 @@ import io
 import json
 import os
 import random
+import resource
+import subprocess
+import sys
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 from sentence_transformers import SentenceTransformer
 from sklearn.linear_model import LogisticRegression
 from sklearn.metrics import accuracy_score
 
 from benchmarks import page
-from benchmarks.labeling.federated import call_fedtrain, count_seconds
-from benchmarks.labeling.tasks import MODEL, SITES, Banking, Record
 from fedtrain.contract import splitting
 
+MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+SITES = ("a", "b", "c", "d", "e")
+SHARES = np.array([0.35, 0.28, 0.18, 0.12, 0.07])
 PACKAGES = ("torch", "transformers", "scikit-learn")
 INVERSE_PENALTIES = (1, 10, 30, 100, 300, 1000, 10_000)
 BY_BRANCH = ("--split-by", "branch")
+
+Record = tuple[str, str]
+"""A text and its label."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +60,37 @@ CASES = (
 )
 
 
-def write_table(task: Banking, divisor: int, path: Path) -> None:
-    owners = task.assign(task.train)
-    rows = [(*record, SITES[at]) for record, at in zip(task.train, owners, strict=True)]
+def read_records(path: Path) -> list[Record]:
+    with path.open(newline="", encoding="utf-8") as file:
+        return [(row["text"], row["category"]) for row in csv.DictReader(file)]
+
+
+def assign_sites(records: Sequence[Record]) -> list[str]:
+    """Each label is shared out by a Dirichlet distribution whose mean parameter is 1."""
+    rng = np.random.default_rng(0)
+    labels = sorted({label for _, label in records})
+    mixes = {label: rng.dirichlet(SHARES * len(SITES)) for label in labels}
+    return [SITES[rng.choice(len(SITES), p=mixes[label])] for _, label in records]
+
+
+def write_table(records: Sequence[Record], divisor: int, path: Path) -> None:
+    rows = [(*record, site) for record, site in zip(records, assign_sites(records), strict=True)]
     random.Random(0).shuffle(rows)
     with path.open("w", newline="", encoding="utf-8") as file:
         csv.writer(file).writerows([("text", "category", "branch"), *rows[::divisor]])
+
+
+def call_fedtrain(*words: object, capture: bool = False) -> str:
+    """Run a command, and return its standard output if `capture`, or else let it print."""
+    command = [sys.executable, "-m", "fedoperator.cli", *map(str, words)]
+    output = subprocess.PIPE if capture else None
+    ended = subprocess.run(command, stdout=output, encoding="utf-8", check=True, timeout=7200)
+    return ended.stdout or ""
+
+
+def count_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def run_commands(table: Path, flags: Sequence[str], test_file: Path) -> list[str]:
@@ -86,20 +120,20 @@ def score_regression(train: list[Record], test: list[Record], features: dict[str
 
 
 def measure(folder: Path, cases: Sequence[Case]) -> list[str]:
-    task = Banking(folder)
-    texts = [text for text, _ in (*task.train, *task.test)]
+    records, test = read_records(folder / "train.csv"), read_records(folder / "test.csv")
+    texts = [text for text, _ in (*records, *test)]
     embeddings = SentenceTransformer(MODEL).encode(texts, normalize_embeddings=True)
     features = dict(zip(texts, embeddings, strict=True))
     rows = []
     for case in cases:
         with tempfile.TemporaryDirectory() as work:
-            write_table(task, case.divisor, table := Path(work, "tickets.csv"))
+            write_table(records, case.divisor, table := Path(work, "tickets.csv"))
             before = count_seconds()
             predicted = run_commands(table, case.flags, folder / "test.csv")
             seconds = count_seconds() - before
             train = read_training_records(Path(work))
-        ours = accuracy_score([label for _, label in task.test], predicted)
-        theirs = score_regression(train, task.test, features)
+        ours = accuracy_score([label for _, label in test], predicted)
+        theirs = score_regression(train, test, features)
         scores = f"{ours:.4f} | {theirs:.4f} | {100 * (ours - theirs):+.1f}"
         rows.append(f"| {case.name} | {len(train):,} | {scores} | {seconds:.0f} |")
         print(rows[-1], flush=True)

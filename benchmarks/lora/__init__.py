@@ -1,1 +1,1 @@
-"""A benchmark of the ways to aggregate LoRA adapters, on a small Llama that it pretrains."""
+"""A LoRA script and its small pretrained Llama, which tests/hf/test_example_scripts.py runs."""

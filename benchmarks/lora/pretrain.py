@@ -1,4 +1,4 @@
-"""Pre-train the base model of this benchmark: a small Llama, on the sources of Python itself.
+"""Pre-train the base model for train.py: a small Llama, on the sources of Python itself.
 
     python pretrain.py --save base          # two minutes on one core
 

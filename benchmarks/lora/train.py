@@ -11,10 +11,6 @@ Train with synchronous data parallelism over two processes:
 
     torchrun --nproc-per-node 2 train.py --text docs
 
-Run a federation of three participants on this machine, each with text of another kind:
-
-    fedtrain run federation.yaml --out out --claim base=.
-
 Every machine with PyTorch has the training text: the reference of the Python language (`docs`), the
 C++ headers of PyTorch (`headers`), and the licenses of the packages beside PyTorch (`licenses`). A
 real participant passes a folder of files as `--text`. Every fifth file or chapter is held out for

@@ -1,1 +1,1 @@
-"""Compares shared noise with local noise, training alone, and Opacus on the pooled data."""
+"""Compares a language model that is trained with shared noise with training alone."""
