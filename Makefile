@@ -221,19 +221,6 @@ soak: tools $(KERNEL) ## Search for faults with new random cases: make soak MINU
 	$(RUN) OMP_NUM_THREADS=1 python -m tests.soak --minutes $(MINUTES) \
 		$(if $(SEED),--seed $(SEED)) $(if $(SEARCHES),--searches $(SEARCHES))
 
-# Other names for the parts of test-release and the searches of soak.
-SEARCHES_fuzz = properties fuzz
-SEARCHES_crashes = crashes
-SEARCHES_mixes = mixes
-SEARCHES_outages = trainings outages rivals sites
-SOAK_PARTS = fuzz crashes mixes outages
-.PHONY: nightly $(addprefix nightly-,$(RELEASE_PARTS) $(SOAK_PARTS))
-nightly: $(addprefix nightly-,$(or $(PART),$(RELEASE_PARTS) $(SOAK_PARTS)))
-$(addprefix nightly-,$(RELEASE_PARTS)): nightly-%: test-release-%
-	rm -rf $(PASSED_FOLDER)/$<
-$(addprefix nightly-,$(SOAK_PARTS)): nightly-%:
-	$(MAKE) soak SEARCHES="$(SEARCHES_$*)"
-
 .PHONY: bench
 bench: $(KERNEL) ## Measure rounds and aggregation; write tables to benchmarks/results/
 	$(RUN) python -m benchmarks

@@ -1,4 +1,4 @@
-"""`make release` requires `make test-release`, and the earlier names of the targets still work."""
+"""`make release` requires `make test-release`."""
 
 import os
 import shutil
@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.soak.searches import SEARCHES
 from tests.support.kubectl import ROOT
 
 PARTS = ["tests", "cluster", "lowest", "newest", "older", "newer"]
@@ -17,8 +16,6 @@ QUICK_RULES = f"""
 RUN = true
 {" ".join(f"test-release-{part}" for part in PARTS)} wheel sbom chart:
 \t@echo ran $@; mkdir -p dist; test $@ != "$$FAILING"
-soak:
-\t@echo ran $(SEARCHES)
 tools proxies $(KERNEL):
 \t@true
 """
@@ -46,7 +43,7 @@ class Checkout:
         self.git("commit", "--allow-empty", "--message=Change")
 
     def make(self, *words: str, code: int = 0) -> list[str]:
-        """Run make, and return the targets or searches that it ran."""
+        """Run make, and return the targets that it ran."""
         done = subprocess.run(
             ["make", *words], cwd=self.folder, env=self._environment, capture_output=True, text=True
         )
@@ -98,9 +95,3 @@ def test_a_workflow_vouches_only_for_the_commit_that_it_has_tested(checkout: Che
     assert checkout.make("release", tested) == BUILD
     checkout.commit()
     assert checkout.make("release", tested) == PARTS + BUILD
-
-
-def test_the_nightly_targets_run_every_part_and_every_search(checkout: Checkout) -> None:
-    assert sorted(checkout.make("nightly")) == sorted(PARTS + [one.name for one in SEARCHES])
-    assert checkout.make("nightly", "PART=crashes older") == ["crashes", "older"]
-    assert checkout.make("nightly-fuzz", "nightly-tests") == ["properties", "fuzz", "tests"]
