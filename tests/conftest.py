@@ -8,10 +8,8 @@ import pathlib
 import re
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
-import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
@@ -22,9 +20,9 @@ import pytest
 # Before the first import of the helpers, so that their failed asserts show the values too.
 pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
-from devcluster import simulated_gpu  # noqa: E402
+from devcluster import ports, simulated_gpu  # noqa: E402
 from tests.support import order, resume, selection, skips  # noqa: E402
-from tests.support.kubectl import ROOT, Kubectl, installed  # noqa: E402
+from tests.support.kubectl import Kubectl, installed  # noqa: E402
 
 if TYPE_CHECKING:
     from tests.support.browser import Reader
@@ -63,8 +61,12 @@ def pytest_configure(config: pytest.Config) -> None:
     home = tempfile.TemporaryDirectory(prefix="fedtrain-home-")  # for fixtures of a whole module
     config.add_cleanup(home.cleanup)
     os.environ["FEDTRAIN_HOME"] = home.name
-    if config.getoption("--fork") and pathlib.Path("/proc/self").exists():
+    if config.getoption("--fork") and can_fork():
         config.pluginmanager.import_plugin("tests.support.forking.plugin")
+
+
+def can_fork() -> bool:
+    return pathlib.Path("/proc/self").exists()
 
 
 def undo_ignored_signals() -> None:
@@ -231,25 +233,33 @@ def reader() -> Iterator["Reader"]:
 
 
 @pytest.fixture(scope="session")
-def forkrun(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., list[str]]]:
-    """A function that returns a command like torchrun's, whose ranks need not import torch.
+def forkrun(pytestconfig: pytest.Config) -> Iterator[Callable[..., list[str]]]:
+    """A function that returns a command for torchrun, whose agent and ranks are forked on Linux,
+    with or without `--fork`.
 
     The function's arguments are the number of processes, the script, and the script's arguments.
+    With 0 processes, the script runs without torchrun.
     """
-    program = str(ROOT / "tests/support/participant/forkrun.py")
-    path = tmp_path_factory.mktemp("forkrun") / "socket"
-    paths = f"{ROOT / 'trainer'}:{ROOT}"
-    environment = {**os.environ, "PYTHONPATH": paths, "OMP_NUM_THREADS": "1"}
-    server = subprocess.Popen([sys.executable, program, "serve", str(path)], env=environment)
-    deadline = time.monotonic() + 120
-    while not path.exists():
-        assert server.poll() is None, "forkrun did not start"
-        assert time.monotonic() < deadline, "torch was not imported in two minutes"
-        time.sleep(0.05)
-    python = [sys.executable, "-S", program, "run", str(path)]
-    yield lambda processes, *words: [*python, str(processes), *map(str, words)]
-    server.kill()
-    server.wait()
+    with contextlib.ExitStack() as stack:
+        python = sys.executable
+        if can_fork():
+            from tests.support.forking import plugin
+
+            python = str(stack.enter_context(plugin.make_python(pytestconfig)))
+
+        def build_command(processes: int, *words: object) -> list[str]:
+            torchrun = _build_torchrun(processes) if processes else []
+            return [python, *torchrun, *map(str, words)]
+
+        yield build_command
+
+
+def _build_torchrun(processes: int) -> list[str]:
+    """Python's arguments. The rendezvous is static, because a dynamic one takes a second longer."""
+    (port,) = ports.free_ports(1)
+    rendezvous = ["--rdzv-backend=static", f"--rdzv-endpoint=localhost:{port}"]
+    options = [f"--nproc-per-node={processes}", "--monitor-interval=0.02", *rendezvous]
+    return ["-m", "torch.distributed.run", *options]
 
 
 @pytest.fixture(autouse=True)

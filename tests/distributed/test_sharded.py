@@ -71,7 +71,7 @@ def test_two_ranks_publish_and_load_what_a_plain_process_does(
         assert told == random_models.life(tmp_path / seed, int(seed)), seed
 
 
-@for_release  # forkrun hangs with four ranks of this program, cause unknown; torchrun does not
+@for_release
 def test_four_ranks_publish_and_load_what_a_plain_process_does(tmp_path: Path, small: None) -> None:
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=4"]
     run([*torchrun, str(PROGRAM), str(tmp_path), *map(str, range(4, 24))])

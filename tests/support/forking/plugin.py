@@ -62,6 +62,14 @@ def make_programs(sockets: str) -> Iterator[Path]:
         yield python
 
 
+@contextlib.contextmanager
+def make_python(config: pytest.Config) -> Iterator[Path]:
+    """Yield a `python` that forks in every test. It uses the servers of `--fork`, if any."""
+    with contextlib.ExitStack() as stack:
+        sockets = config.stash.get(_SOCKETS, None) or stack.enter_context(run_master())
+        yield stack.enter_context(make_programs(sockets))
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """All workers of pytest-xdist share the servers, but each has its own `python`."""
     stack = contextlib.ExitStack()

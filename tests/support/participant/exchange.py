@@ -252,9 +252,7 @@ def exchange(tmp_path: Path) -> Iterator[Exchange]:
 
 @pytest.fixture
 def forked(exchange: Exchange, forkrun: Callable[..., list[str]]) -> Exchange:
-    """The fixture `exchange`, which starts scripts with forkrun, because torchrun and Python import
-    torch each time.
-    """
+    """The fixture `exchange`, whose scripts are forked even without `--fork`."""
     exchange.launcher = forkrun
     return exchange
 
