@@ -173,12 +173,17 @@ RESUME = --resume=$(PASSED_FOLDER)/$@
 TEST_RELEASE = $(TEST_UNFORKED) $(RESUME)
 # The checkout's commit, or nothing if a file differs from it.
 CLEAN_COMMIT = $(if $(shell git status --porcelain),,$(shell git rev-parse HEAD))
+TARGETS_ASKED = $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS)))
+RECORDS_ASKED = $(addprefix $(PASSED_FOLDER)/,$(TARGETS_ASKED))
+# Lists the records of files that passed on other code than this commit's.
+FIND_OTHER_RECORDS = mkdir -p $(PASSED_FOLDER) && find $(PASSED_FOLDER) -type f ! -name "$(CLEAN_COMMIT)"
 .PHONY: test-release $(addprefix test-release-,$(RELEASE_PARTS))
-test-release: ## The remaining tests, and other versions of dependencies: hours; it resumes
-	$(MAKE) $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS)))
+test-release: ## The remaining tests, and other versions of dependencies: hours; it resumes unless FRESH=1
+	$(if $(FRESH),rm -rf $(RECORDS_ASKED))
+	$(MAKE) $(TARGETS_ASKED)
 	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
-	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
-	rm -rf $(addprefix $(PASSED_FOLDER)/test-release-,$(or $(PART),$(RELEASE_PARTS)))
+	$(if $(PART),,if test -z "$$($(FIND_OTHER_RECORDS))"; then echo $(CLEAN_COMMIT); fi > $(TESTED_FILE))
+	rm -rf $(RECORDS_ASKED)
 test-release-tests: tools proxies $(KERNEL)
 	$(TEST_RELEASE) -n 2 -m "release and not cluster" $(FORKING)
 	$(TEST_RELEASE) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
@@ -292,6 +297,7 @@ IS_TESTED = $(and $(CLEAN_COMMIT),$(filter $(CLEAN_COMMIT),$(TESTED)))
 release: ## Run test-release, unless this commit has passed it, and build: make release TAG=v1.2.3
 	$(RUN) python -m release.changelog --released "$$TAG" > /dev/null
 	$(RUN) python -m release.chart $(REGISTRY) # refuses a wrong REGISTRY before hours of tests
+	$(if $(IS_TESTED),,$(FIND_OTHER_RECORDS) -delete)
 	$(if $(IS_TESTED),@echo "$(TESTED) has passed test-release",$(MAKE) test-release PART=)
 	rm -rf dist
 	$(MAKE) wheel sbom chart

@@ -169,22 +169,36 @@ def test_second():
 @pytest.mark.processes
 def test_release_tests_print_a_failure_at_once_and_resume(tmp_path: Path, monkeypatch) -> None:
     (tmp_path / ".gitignore").write_text("__pycache__\n.*_cache\n.hypothesis\n")
-    commit = ["-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-mFirst"]
-    for words in (["init"], ["add", "."], commit):
-        subprocess.run(["git", *words], cwd=tmp_path, check=True, capture_output=True)
     passing, failing = "def test(): pass", "def test(): assert 6 * 7 == 41"
+
+    def git(*words: str) -> str:
+        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", *words]
+        return subprocess.check_output(command, cwd=tmp_path, text=True).strip()
+
+    def commit() -> None:
+        git("add", ".")
+        git("commit", "--message=Change")
 
     def run(*options: str, test_a: str = passing) -> str:
         modules = {"test_a": test_a, "test_b": failing, "test_c": INTERRUPTED}
         return run_pytest(tmp_path, "--resume=.pytest_cache/passed", *options, **modules)
 
+    git("init")
+    commit()
     with monkeypatch.context() as patch:
         patch.setenv("INTERRUPT", "1")
         assert "assert (6 * 7) == 41" in run()
+    commit()
     said = run("-n1", "--dist=loadfile")
     assert "1 failed, 2 passed" in said
     assert "PASSED test_a.py" not in said
-    assert "1 failed, 3 passed" in run(test_a=f"{passing}  # changed")
+    assert "1 failed, 1 passed" in run(test_a=f"{passing}  # changed")
+    # The Makefile tells from these names on which commit the files have passed.
+    records = (tmp_path / ".pytest_cache/passed").glob("*/*")
+    assert {one.name: one.read_text().count("\n") for one in records} == {
+        "uncommitted": 2,
+        git("rev-parse", "HEAD"): 1,
+    }
 
 
 SIGNALS = """

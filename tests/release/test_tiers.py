@@ -11,11 +11,16 @@ from tests.support.kubectl import ROOT
 
 PARTS = ["tests", "cluster", "lowest", "newest", "older", "newer"]
 
-# Later rules replace the recipes that take hours, and leave those that decide what runs.
+# Later rules replace the recipes that take hours, and leave those that decide what runs. A part
+# stands for one test file, which it records and leaves out as `pytest --resume` does.
 QUICK_RULES = f"""
 RUN = true
-{" ".join(f"test-release-{part}" for part in PARTS)} wheel sbom chart:
-\t@echo ran $@; mkdir -p dist; test $@ != "$$FAILING"
+RECORD = $(PASSED_FOLDER)/$@/selection
+{" ".join(f"test-release-{part}" for part in PARTS)}:
+\t@if ! grep -qrs file $(RECORD); then echo ran $@; test $@ != "$$FAILING" && \\
+\tmkdir -p $(RECORD) && echo file > $(RECORD)/$(or $(CLEAN_COMMIT),uncommitted); fi
+wheel sbom chart:
+\t@echo ran $@; mkdir -p dist
 tools proxies $(KERNEL):
 \t@true
 """
@@ -73,8 +78,31 @@ def test_a_release_tests_each_commit_once(checkout: Checkout) -> None:
 
 
 def test_nothing_is_built_after_a_failed_part(checkout: Checkout) -> None:
-    for _ in range(2):
-        assert checkout.make("release", "FAILING=test-release-newer", code=2) == PARTS
+    assert checkout.make("release", "FAILING=test-release-newer", code=2) == PARTS
+    assert checkout.make("release", "FAILING=test-release-newer", code=2) == ["newer"]
+
+
+@pytest.fixture
+def fixed(checkout: Checkout) -> Checkout:
+    """A checkout in which the last part has failed, with a new commit since."""
+    checkout.make("test-release", "FAILING=test-release-newer", code=2)
+    checkout.commit()
+    return checkout
+
+
+def test_files_stay_passed_after_a_commit_but_do_not_make_it_tested(fixed: Checkout) -> None:
+    assert fixed.make("test-release") == ["newer"]
+    assert fixed.make("release") == PARTS + BUILD
+
+
+def test_a_release_runs_the_files_that_passed_on_another_commit(fixed: Checkout) -> None:
+    assert fixed.make("release") == PARTS + BUILD
+
+
+def test_a_fresh_run_begins_with_no_passed_files(fixed: Checkout) -> None:
+    assert fixed.make("test-release", "FRESH=1", "PART=older") == ["older"]
+    assert fixed.make("test-release", "FRESH=1") == PARTS
+    assert fixed.make("release") == BUILD
 
 
 def test_one_part_does_not_stand_for_all(checkout: Checkout) -> None:

@@ -1,7 +1,9 @@
 """`pytest --resume=FOLDER` prints each failure at once, and leaves out the files that have passed.
 
-A file counts only for the same code, packages, Kubernetes and selection of tests. It runs again as
-a whole if it was interrupted, because its tests may share a cluster or a training.
+A file counts on later commits too, but only with the same text, packages, Kubernetes and selection
+of tests. It runs again as a whole if it was interrupted, because its tests may share a cluster or a
+training. The records are FOLDER/SELECTION/COMMIT, so that `make release` can delete those of other
+commits.
 """
 
 import hashlib
@@ -17,26 +19,38 @@ import pytest
 _VARIABLES = ("FEDTRAIN_KUBERNETES", "KUBEBUILDER_ASSETS")
 
 
-def identify_run(config: pytest.Config) -> str:
-    """A hash of all that decides whether a test passes, including uncommitted changes."""
-
-    def git(*words: str) -> bytes:
-        return subprocess.check_output(["git", *words], cwd=config.rootpath)
-
-    digest = hashlib.sha256(git("rev-parse", "HEAD") + git("diff", "--binary", "HEAD"))
-    for name in git("ls-files", "-z", "--others", "--exclude-standard").split(b"\0")[:-1]:
-        file = config.rootpath / os.fsdecode(name)
-        digest.update(name + (file.read_bytes() if file.is_file() else b""))
+def identify_selection(config: pytest.Config) -> str:
+    """A hash of the options that select the tests, and of the environment in which they run."""
     selected = (config.args, config.option.markexpr, config.option.keyword)
-    digest.update(repr((sys.prefix, selected, [*map(os.getenv, _VARIABLES)])).encode())
-    return digest.hexdigest()[:16]
+    text = repr((sys.prefix, selected, [*map(os.getenv, _VARIABLES)]))
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def read_record(record: Path) -> tuple[str, set[str]]:
-    """The record's path and its files, in types that can be sent to a worker."""
-    record.parent.mkdir(parents=True, exist_ok=True)
-    record.touch()
-    return str(record.absolute()), set(record.read_text().splitlines())
+def identify_commit(checkout: Path) -> str:
+    """The checkout's commit, or "uncommitted" if a file differs from it."""
+
+    def git(*words: str) -> str:
+        return subprocess.check_output(["git", *words], cwd=checkout, text=True).strip()
+
+    return "uncommitted" if git("status", "--porcelain") else git("rev-parse", "HEAD")
+
+
+def describe_file(file: Path) -> str:
+    """A test file's line in a record."""
+    return f"{hashlib.sha256(file.read_bytes()).hexdigest()[:16]} {file}"
+
+
+def read_records(config: pytest.Config, folder: Path) -> tuple[str, set[str]]:
+    """This run's record, and the files that have passed, in types that can be sent to a worker."""
+    records = folder.absolute() / identify_selection(config)
+    records.mkdir(parents=True, exist_ok=True)
+    passed = set()
+    for record in records.iterdir():
+        for line in record.read_text().splitlines():
+            file = Path(line.partition(" ")[2])
+            if file.is_file() and describe_file(file) == line:
+                passed.add(str(file))
+    return str(records / identify_commit(config.rootpath)), passed
 
 
 class Resume:
@@ -46,9 +60,10 @@ class Resume:
         self._config = config
         # All workers must collect the same tests, also one that later replaces a crashed one.
         given = getattr(config, "workerinput", {}).get("resume")
-        self._record, self._passed = given or read_record(folder / identify_run(config))
+        self._record, self._passed = given or read_records(config, folder)
         self._waiting = Counter[Path]()
         self._failed: set[Path] = set()
+        self._lines: dict[Path, str] = {}
 
     def pytest_configure_node(self, node) -> None:
         node.workerinput["resume"] = (self._record, self._passed)
@@ -58,6 +73,8 @@ class Resume:
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         self._waiting.update(item.path for item in session.items)
+        # A file may be edited while its tests run, and must then not count in its new form.
+        self._lines = {file: describe_file(file) for file in self._waiting}
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_makereport(
@@ -70,7 +87,7 @@ class Resume:
             self._waiting[item.path] -= 1
             if not self._waiting[item.path] and item.path not in self._failed:
                 with open(self._record, "a") as record:
-                    record.write(f"{item.path}\n")
+                    record.write(f"{self._lines[item.path]}\n")
         return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
