@@ -160,7 +160,6 @@ def test_measured_weightings_are_the_same_in_shards(a_round: Make, said: dict[st
     assert in_shards(federation, 2, 2, **said).result["digest"] == alone.result["digest"]
 
 
-@pytest.mark.release
 @pytest.mark.processes
 def test_the_safetensors_library_can_read_the_files_by_their_index(with_adam: Any) -> None:
     folder = with_adam.root / "global/1/2"

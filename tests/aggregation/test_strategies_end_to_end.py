@@ -49,7 +49,6 @@ def small_tiles(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fedtrain.aggregation.round.PIECE", 64)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("strategy", "precision"), crossed([*STRATEGIES], ["Float32", "Float64", "Exact"])
 )

@@ -30,8 +30,10 @@ from fedoperator.api.status import PastEvaluation, Phase, TrainingStatus
 from fedoperator.controller.metrics.registry import OperatorMetrics, TrainingSnapshot
 from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics
+from generate import metrics as reference
 from tests.support.chart import grafana_schema
 from tests.support.chart.documents import only
+from tests.support.chart.expected import SILENT_PANELS
 from tests.support.rounds.simulator import a_cluster, sealed, sharing_noise, with_a_budget
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
@@ -160,6 +162,19 @@ def test_every_series_is_shown_somewhere(exported):
     hidden = ", ".join(sorted(ours - parts_of_histograms - shown))
     assert not hidden, f"no panel shows {hidden}; add one in generate/panels.py"
     assert ours - parts_of_histograms == {n for n in shown if n.startswith("fedtrain_")}
+
+
+def test_the_reference_lists_exactly_the_metrics_that_are_exported(exported):
+    ours = {name for name in exported if name.startswith("fedtrain_")}
+    families = {re.sub("_(bucket|sum|count)$", "", name) for name in ours}
+    listed = {name for name, *_ in (*reference.rows(), *reference.gateway_rows())}
+    assert families == {name for name in listed if name.startswith("fedtrain_")}
+
+
+def test_only_the_expected_panels_need_a_budget_a_gpu_or_another_exporter(exported):
+    available = {name for name in exported if not re.search("_epsilon|_gpu_memory_", name)}
+    asked = expressions("hospitals", "digits", pages=PAGES[:1])
+    assert {one.panel for one in asked if not one.metrics & available} == SILENT_PANELS
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.support.chart import expected
 from tests.support.chart.documents import CHART
 
 
@@ -70,3 +71,16 @@ def test_notes_for_good_values_contain_no_warning(notes):
         assert "WARNING" not in notes(*given)
     for given in (["crds.keep=false"], ["crds.enabled=false"]):
         assert "keeps the CustomResourceDefinitions" not in notes(*given)
+
+
+def test_the_notes_print_the_commands_that_a_release_test_runs(notes):
+    def list_commands(*given: str) -> list[str]:
+        return expected.list_beginnings(expected.find_commands(notes(*given)))
+
+    coordinator = ("gateway.host=fed.test", "gateway.exchange.size=1Gi")
+    found = list_commands(*coordinator, "networkPolicy.enabled=true")
+    assert found == expected.COORDINATOR_COMMANDS
+    site = ("site.name=hospital", "site.gateway=https://fed.test", "site.exchange.size=1Gi")
+    assert list_commands(*site) == expected.SITE_COMMANDS
+    found = list_commands(*site, "site.secretName=own")
+    assert found == [expected.OWN_KEY_COMMAND, *expected.SITE_COMMANDS[1:]]

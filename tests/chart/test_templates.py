@@ -19,7 +19,6 @@ from tests.support.chart.sample_values import (
     put,
     put_all,
 )
-from tests.support.tiers import some
 
 pytestmark = pytest.mark.thorough
 
@@ -71,7 +70,6 @@ def documents(request, marked: Marked) -> list[Document]:
     return marked.of[request.param].documents
 
 
-@pytest.mark.release
 def test_every_conditional_goes_both_ways_in_some_case(marked):
     assert len(marked.every) > 50
     passed = set.union(*(rendering.marks for rendering in marked.of.values()))
@@ -201,8 +199,7 @@ def test_every_value_has_another_value_to_test():
     assert not missing, "give it another value than its default in settings.OTHERWISE"
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("path", some([path for path, _ in leaves()], of=4, ids=".".join))
+@pytest.mark.parametrize("path", [path for path, _ in leaves()], ids=".".join)
 def test_no_value_is_without_effect(text_of, path):
     """The test switches on all other values, except the values that would hide the effect of the
     tested value.

@@ -2,10 +2,12 @@
 
 The operator is a process on a real API server; the test simulates the Job controller and the
 kubelet. One training goes through every problem from which it can recover, and continues after
-each alert. A second training fails for good.
+each alert. A second training fails for good. This takes minutes, so `.ci/run` leaves it to
+tests/chart, which checks the alerts and the dashboards in seconds, with promtool.
 """
 
 import asyncio
+import inspect
 import math
 import re
 import shutil
@@ -28,8 +30,7 @@ from tests.support.controller import job_statuses
 from tests.support.controller.harness import NAME, ControllerHarness, Object, a_training
 from tests.support.kubectl import ROOT
 
-# tests/chart checks the alerts and the dashboards in seconds, with promtool.
-pytestmark = [pytest.mark.release, pytest.mark.apiserver]
+pytestmark = pytest.mark.apiserver
 
 RULES = ROOT / "charts" / "fedtrain" / "alerts" / "rules.yaml"
 OF_SITES = ("FedtrainSiteAway", "FedtrainGatewayDown")
@@ -232,6 +233,12 @@ def stretches(courses: list[Course], alert: str) -> list[tuple[float, float]]:
     return found
 
 
+def test_the_scenario_waits_for_every_alert():
+    awaited = set(re.findall(r'"(Fedtrain\w+)"', inspect.getsource(everything_happens)))
+    assert awaited == set(ALERTS), "cause each alert in `everything_happens`"
+
+
+@pytest.mark.release
 @pytest.mark.parametrize("alert", ALERTS)
 def test_every_alert_fires_once_and_ends_once(watched, alert):
     fired = stretches(watched.firing, alert)
@@ -239,17 +246,20 @@ def test_every_alert_fires_once_and_ends_once(watched, alert):
     assert watched.left == []
 
 
+@pytest.mark.release
 def test_every_metric_of_the_table_is_seen_in_a_real_scrape(watched):
     parts = {"histogram": "_bucket"}
     wanted = {f"{name}{parts.get(kind, '')}" for name, kind, *_ in metrics.rows()}
     assert [name for name in wanted - watched.names if not OPTIONAL.search(name)] == []
 
 
+@pytest.mark.release
 def test_no_metric_of_ours_is_missing_in_the_table(watched):
     ours = {re.sub("_(bucket|sum|count)$", "", n) for n in watched.names if "fedtrain" in n}
     assert ours - {name for name, *_ in metrics.rows()} == set()
 
 
+@pytest.mark.release
 def test_every_question_of_the_dashboards_has_an_answer(watched):
     silent = [
         (asked.panel, asked.text)
@@ -262,6 +272,7 @@ def test_every_question_of_the_dashboards_has_an_answer(watched):
     assert len(watched.answers) > 50
 
 
+@pytest.mark.release
 def test_promtool_has_nothing_to_say_about_the_scrape(watched):
     promtool = shutil.which("promtool")
     assert promtool is not None, "it comes with the prometheus that has run"

@@ -10,7 +10,7 @@ import pytest
 
 from devcluster import binaries, recipes, report, settings
 
-pytestmark = [pytest.mark.system, pytest.mark.release]
+pytestmark = pytest.mark.system
 
 MODULES = pathlib.Path(recipes.__file__).parent / "go"
 GO_MOD = """module example

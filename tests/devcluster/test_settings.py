@@ -13,7 +13,7 @@ import pytest
 
 from devcluster import settings, teardown
 
-pytestmark = [pytest.mark.system, pytest.mark.release]
+pytestmark = pytest.mark.system
 
 STATE = "from devcluster import settings; s = settings.settings(); print(s.place.name, s.state)"
 

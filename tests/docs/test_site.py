@@ -135,6 +135,11 @@ LONG = (
 """Pages with wide tables and long lines of code."""
 
 
+@pytest.mark.parametrize("path", LONG)
+def test_the_pages_whose_width_is_tested_exist(path: str) -> None:
+    assert (DOCS / f"{path.rstrip('/') or 'index'}.md").is_file()
+
+
 @for_release
 @pytest.mark.parametrize(
     ("opened", "width"),

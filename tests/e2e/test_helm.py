@@ -8,6 +8,7 @@ import pytest
 from benchmarks.harness.certificates import a_certificate
 from devcluster import binaries, cluster, report, settings, shell, stack
 from devcluster.layout import Layout
+from tests.support.chart import expected
 from tests.support.e2e import (
     NAMESPACE,
     a_federation,
@@ -106,13 +107,6 @@ def test_every_command_in_the_notes_of_a_coordinator_and_a_site_runs(image, tmp_
             install("upgrade", SITE, values, "--set=site.secretName=own").partition("Review")[0]
         )
     print(*printed, sep="\n")
-    starts = [" ".join(command.split()[:3]) for command in printed]
-    assert starts == [
-        *(
-            "kubectl get endpointslices",
-            "helm test fedtrain",
-            "kubectl get fedt",
-            "kubectl logs -n",
-        ),
-        *("fedtrain site add", "kubectl get fedc", "fedtrain consent far.north", "kubectl logs -n"),
-    ]
+    at_site = [command.replace("NAME", "far.north") for command in expected.SITE_COMMANDS]
+    wanted = [*expected.COORDINATOR_COMMANDS, *at_site, expected.OWN_KEY_COMMAND]
+    assert expected.list_beginnings(printed) == wanted

@@ -13,6 +13,7 @@ from devcluster import cluster, dashboard_queries, settings, stack
 from devcluster.layout import Layout
 from devcluster.prometheus import Prometheus, prometheus
 from tests.support import e2e
+from tests.support.chart.expected import SILENT_PANELS
 from tests.support.e2e_sites import fedtrain, install_site, is_asked
 from tests.support.sites.tls_proxy import an_entrance
 
@@ -123,5 +124,4 @@ def test_the_dashboard_has_an_answer_to_each_query(metrics):
     alone = 'fedtrain_baseline_metric{model="alone"}'
     e2e.wait_until("the last scrape", lambda: metrics.over(alone, 10, 2), seconds=60)
     silent = {panel for panel, _ in list_silent("per-round") & list_silent("compared")}
-    of_other_exporters = {"CPU", "Pod memory", "GPU utilization", "GPU memory in use"}
-    assert silent == {"Epsilon", "Privacy budget", "GPU memory", *of_other_exporters}
+    assert silent == SILENT_PANELS

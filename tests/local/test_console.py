@@ -151,6 +151,15 @@ def measure(initial: float, alone: float, together: float, **more: float) -> Loc
     return LocalFigures(**models, records=dict.fromkeys(scores, 1000), epsilon=2.5, errors={})
 
 
+def test_the_table_of_all_figures_has_each_model_and_epsilon() -> None:
+    found = {"north": measure(0.5, 0.6, 0.8)}
+    lines = console.format_figures(a_private_training(), found, "", lambda name, _: name)
+    assert [" ".join(line.split()) for line in lines[2:4]] == [
+        "METRIC PARTICIPANT INITIAL ALONE TOGETHER ADAPTED EPSILON",
+        "accuracy north 0.5 0.6 0.8 0.99 2.50",
+    ]
+
+
 def test_a_run_ends_with_one_metric_and_a_verdict() -> None:
     found = {"north": measure(0.5, 0.6, 0.8), "south": measure(0.4, 0.7, 0.71)}
     lines = console.format_closing_figures(a_private_training(), found)

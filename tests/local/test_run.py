@@ -54,7 +54,6 @@ def test_run_again_it_is_done_at_once(copied: Any) -> None:
     assert copied.digest == digest
 
 
-@pytest.mark.release
 def test_quiet_prints_only_the_last_line(federation: Any) -> None:
     result = federation.of({"a": []}, rounds=1).run("--quiet")
     assert [line.split(":")[0] for line in result.stdout.splitlines()] == [

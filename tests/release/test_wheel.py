@@ -29,14 +29,6 @@ def test_two_builds_have_the_same_bytes_and_another_moment_has_others(tmp_path: 
     )
     assert one.read_bytes() == other.read_bytes()
     assert one.read_bytes() != later.read_bytes()
-    names = zipfile.ZipFile(one).namelist()
-    wanted = {"fedoperator/cli/main.py", "fedtrain/contract/__init__.py", "fedtrain/py.typed"}
-    assert wanted <= set(names)
-    assert {name.split("/")[0] for name in names} == {
-        "fedoperator",
-        "fedtrain",
-        f"fedtrain-{contract.VERSION}.dist-info",
-    }
 
 
 LIBRARY = "fedtrain/kernel/libkernel.so"
@@ -64,10 +56,18 @@ def version_of(installed: Path) -> tuple[str, str]:
     return done.stdout, done.stderr
 
 
-def test_without_a_compiler_the_wheel_is_for_all_platforms(
+def test_without_a_compiler_the_wheel_is_for_all_platforms_and_has_both_packages(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CC", str(tmp_path / "missing"))
     made = wheel.built(tmp_path, "1790000000")
     assert made.name == f"fedtrain-{contract.VERSION}-py3-none-any.whl"
-    assert LIBRARY not in zipfile.ZipFile(made).namelist()
+    names = zipfile.ZipFile(made).namelist()
+    assert LIBRARY not in names
+    wanted = {"fedoperator/cli/main.py", "fedtrain/contract/__init__.py", "fedtrain/py.typed"}
+    assert wanted <= set(names)
+    assert {name.split("/")[0] for name in names} == {
+        "fedoperator",
+        "fedtrain",
+        f"fedtrain-{contract.VERSION}.dist-info",
+    }

@@ -6,7 +6,6 @@ import contextlib
 import dataclasses
 import os
 import pathlib
-import re
 import sys
 import time
 import urllib.parse
@@ -17,6 +16,7 @@ from devcluster import binaries, cluster, provisioner, shell, stack
 from devcluster.layout import Layout
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from tests.support.chart.expected import find_commands
 
 NAMESPACE = "-".join(["fedtrain-e2e", *filter(None, [os.environ.get("PYTEST_XDIST_WORKER")])])
 """Each worker of pytest-xdist installs an operator of its own, in a namespace of its own."""
@@ -314,8 +314,7 @@ def fedtrain(*words: object) -> str:
 
 def run_printed(notes: str) -> list[str]:
     """Run the commands that the chart's notes print, and return them. Each question gets a yes."""
-    found = re.findall(r"^  ((?:kubectl|helm|fedtrain) .*)$|`(kubectl [^`]*)`", notes, re.M)
-    printed = [on_its_own or in_a_sentence for on_its_own, in_a_sentence in found]
+    printed = find_commands(notes)
     for command in printed:
         name, *words = command.split()
         is_own = name == "fedtrain"
