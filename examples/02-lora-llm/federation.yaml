@@ -23,7 +23,7 @@ spec:
     maxNewTokens: 12                        # let the evaluations write answers
   adapters: {aggregation: Product, rank: 8} # LoRA; leave out to train all weights
   quorum: {minimum: 3}                      # every round needs every hospital
-  evaluation: {by: Participants, every: 8, baselines: [Initial]}
+  evaluation: {by: Participants, every: 2, baselines: [Initial]}
   keep: {metric: accuracy}                  # the main metric; for text, the default is chrF
   participants:
   - {name: north, data: {claimName: north}} # a PVC, or a directory on a laptop

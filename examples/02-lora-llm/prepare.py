@@ -27,6 +27,8 @@ SPECIALTIES = {
 HOSPITALS = {"north": "IJ", "south": "GK", "west": "LN"}
 """The two specialties from which each hospital has about 90 % of its diagnoses."""
 TESTS_PER_SPECIALTY = 20
+SHORT_RUN_RECORDS = 8 * 3 * 8
+"""The records that each hospital learns in federation.yaml: rounds times steps times batchSize."""
 
 
 def choose_hospital(code: str, rng: random.Random) -> str:
@@ -76,11 +78,14 @@ if __name__ == "__main__":
         "--tests-each",
         type=int,
         metavar="N",
-        help="give each hospital N test records of its own, instead of the same 120",
+        help="write the small tables of `make run`: each hospital gets N test records of its own "
+        f"instead of the same 120, and only {SHORT_RUN_RECORDS} training records",
     )
     args = parser.parse_args()
     folder = args.folder
     folder.mkdir(parents=True, exist_ok=True)
     training, tests = choose_codes()
+    if args.tests_each is not None:
+        training = {name: codes[:SHORT_RUN_RECORDS] for name, codes in training.items()}
     write_table(folder / "train.csv", training)
     write_table(folder / "test.csv", deal_tests(tests, args.tests_each))
