@@ -119,6 +119,7 @@ nav:
   - Strategies: reference/strategies.md
   - Metrics: reference/metrics.md
   - Failures and reasons: reference/failures.md
+  - Rules at a site: reference/site-rules.md
   - Glossary: reference/glossary.md
   - Language models: reference/models.md
   - Formulas: reference/formulas.md
