@@ -68,7 +68,7 @@ def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tupl
             build_curve(
                 f"model-{name}",
                 f"{name} of the global model" + (f", {basis}" if basis else ""),
-                f"evaluated after each round; {better}",
+                f"by round; {better}",
                 ("global model", [finite(r.status.metrics.get(name)) for r in records]),
                 [_metric_values(record.status.evaluation, name) for record in records],
             ),
