@@ -24,6 +24,8 @@ from transformers import AutoTokenizer
 
 from fedtrain.recipes.data import DataOptions, prepare_splits
 from fedtrain.recipes.sft.encoder import ExampleEncoder
+from fedtrain.recipes.sft.reader import ExampleReader
+from fedtrain.recipes.sft.settings import SFTSettings
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 FILE = "corpus.jsonl"
@@ -53,7 +55,8 @@ def write_corpus(file: Path, size: int) -> None:
 
 def read(tokenizer: Any, folder: Path, workers: int) -> Result:
     options = DataOptions(files=(FILE,), max_length=4096)
-    encoder, process = ExampleEncoder(tokenizer, options), psutil.Process()
+    reader = ExampleReader(options, SFTSettings.create())
+    encoder, process = ExampleEncoder(reader, tokenizer), psutil.Process()
     began, before = time.perf_counter(), process.io_counters().read_chars
     split, _ = prepare_splits(
         folder, options, encoder, folder / "cache", log=lambda _: None, workers=workers

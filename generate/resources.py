@@ -101,7 +101,7 @@ def _resource_sections(
 def _recipes() -> str:
     """A table of what each recipe reads, and of the settings that not all of them have."""
     infos = RECIPES.values()
-    shared = [name for name in RECIPES["SFT"].settings if all(name in i.settings for i in infos)]
+    shared = [name for name in next(iter(infos)).settings if all(name in i.settings for i in infos)]
     trained = {"all": "all weights", "lora": "adapters", "head": "`freezeBase`"}
     rows = [
         [

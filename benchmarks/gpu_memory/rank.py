@@ -27,9 +27,11 @@ from devcluster import simulated_gpu
 from fedtrain import contract
 from fedtrain.distributed import collective
 from fedtrain.files import base_model
+from fedtrain.recipes import settings
+from fedtrain.recipes.parameters import read_parameters
 from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft import recipe as sft
-from fedtrain.recipes.training import attention_check, runner, script, settings
+from fedtrain.recipes.training import attention_check, runner
 from fedtrain.recipes.training.memory import MemoryProbe
 
 
@@ -58,14 +60,14 @@ class MirroredRanks(collective.SingleRank):
 
 @contextlib.contextmanager
 def replace_missing_parts(parameters: Mapping[str, Any], row: Row) -> Iterator[None]:
-    def read_tuning(name: str, _: object, **more: Any) -> settings.Tuning:
-        return settings.read_tuning(name, parameters, **more)
+    def read_own(name: str, _: object, **more: Any) -> dict[str, Any]:
+        return read_parameters(name, parameters, **more)
 
     unchanged = pieces.Adjustment(scale=1, cap=None)
     find_problem = simulated_gpu.compute_everything()(attention_check.find_problem)
     with (
         # There is no task to bring the parameters, because it would hash the whole base model.
-        mock.patch.object(script, "read_tuning", read_tuning),
+        mock.patch.object(settings, "read_parameters", read_own),
         mock.patch.object(fedtrain, "adapter_rank", return_value=row.rank),
         mock.patch.object(base_model, "start_hashing"),
         # The other ranks do not exist, and torch's fake process group cannot carry objects.

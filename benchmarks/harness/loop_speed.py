@@ -14,14 +14,15 @@ def compare_loops(recipe: Any, work: Path, trainer: Any) -> tuple[float, float]:
     from fedtrain.recipes.training.ordinary import OrdinaryLoop
     from fedtrain.recipes.training.runner import ModelRunner
 
-    tuning = recipe.tuning
-    options = DataOptions(files=("train.*",), max_length=recipe.limit_length(tuning.max_length))
-    records, _ = prepare(work, options, recipe.create_encoder(options), work / "cache")
+    settings = recipe.settings
+    options = DataOptions(files=("train.*",), max_length=recipe.limit_length(settings.max_length))
+    encoder = recipe.create_encoder(recipe.reader_class(options, settings))
+    records, _ = prepare(work, options, encoder, work / "cache")
     ours = OrdinaryLoop(ModelRunner(recipe))
 
     def train() -> None:
         for rnd in rounds(recipe.model, optimizer=ours.optimizer):
-            ours.train_round(rnd, records, tuning)
+            ours.train_round(rnd, records, settings)
 
     seconds = [0.0, 0.0]
     for _ in range(TURNS):

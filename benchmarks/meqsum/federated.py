@@ -65,11 +65,12 @@ def train(task: Task, work: Path) -> dict[str, Any]:
 def compare_speed(task: Task, work: Path) -> tuple[float, float]:
     """The records per processor second of the recipe and of the Trainer, on a tenth of them."""
     from fedtrain.recipes.sft.recipe import SFT
-    from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+    from fedtrain.recipes.sft.settings import SFTSettings
+    from fedtrain.recipes.training.context import TaskContext
 
     sample = task.train[::10]
     write_pairs(work / "train.jsonl", sample)
-    args = parse_arguments("SFT", ["--lora", "--files=train.*", f"--system-prompt={INSTRUCTION}"])
-    tuning = read_tuning("SFT", {"batchSize": BATCH, "maxLength": MAX_LENGTH}, lora=True)
-    recipe = SFT(task.base, args, tuning, rank=RANK, bf16=False)
+    words = ["--lora", "--files=train.*", f"--system-prompt={INSTRUCTION}"]
+    settings = SFTSettings.parse(words, {"batchSize": BATCH, "maxLength": MAX_LENGTH})
+    recipe = SFT(task.base, settings, TaskContext(), rank=RANK, bf16=False)
     return compare_loops(recipe, work, pooled.build_trainer(task.base, sample, 1, work))

@@ -819,14 +819,6 @@ spec:
                     title: text without $( and $$
                     type: string
                     description: System message for conversations that have none of their own.
-                  thinking:
-                    enum:
-                    - Enabled
-                    - Disabled
-                    type: string
-                    description: 'Sets the chat template''s `enable_thinking`, and is refused if the
-                      template ignores that. The model card has the matching flags for servers. Default:
-                      what the template does by itself.'
                   steps:
                     maximum: 10000000
                     minimum: 1
@@ -987,6 +979,14 @@ spec:
                     description: 'Number of transformer layers that get a LoRA adapter, counted from
                       the output, so that the backward pass skips those below. In an encoder-decoder
                       model, the decoder''s layers count first. Default: all.'
+                  thinking:
+                    enum:
+                    - Enabled
+                    - Disabled
+                    type: string
+                    description: 'Sets the chat template''s `enable_thinking`, and is refused if the
+                      template ignores that. The model card has the matching flags for servers. Default:
+                      what the template does by itself.'
                 required:
                 - name
                 - data

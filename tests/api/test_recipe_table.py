@@ -2,8 +2,6 @@
 
 import dataclasses
 import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,9 +13,9 @@ from fedoperator.api.codegen import crd
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import immutability, validate
 from fedtrain.contract import RECIPE_OPTIONS, RECIPES, normalize_label
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.api import validation_parity
 from tests.support.api.mistakes.recipes import south_with, with_classifier, with_recipe
+from tests.support.recipes.parts import read_settings
 
 RELEASED = json.loads(Path(__file__).with_name("released_recipes.json").read_text("utf-8"))
 """Specs as 216ec15e stored them, with the words and parameters that it made of them."""
@@ -46,7 +44,7 @@ def read_as_recipe(spec: TrainingSpec, participant: int = 0):
     args = spec.trainer_for(spec.participants[participant]).args
     assert len(args) <= 256
     assert all(len(word) <= 4096 and "$" not in word for word in args)
-    return parse_arguments(spec.recipe.name, args)
+    return read_settings(spec.recipe.name, args)
 
 
 @pytest.mark.parametrize("released", RELEASED.values(), ids=list(RELEASED))
@@ -76,9 +74,9 @@ def test_a_recipe_reads_what_the_operator_sends_it(a_training, name) -> None:
     fields = with_recipe(name=name, data={"files": ["a"], "columns": columns}, **labels)
     spec = parse_spec(a_training(**fields))
     assert spec.trainer_for(spec.participants[0]).command[-1] == info.module
-    assert dict(read_as_recipe(spec).column) == columns
-    tuning = read_tuning(name, spec.script_parameters, lora=False)
-    assert tuning.learning_rate == info.learning_rates["all"]
+    assert dict(read_as_recipe(spec).columns) == columns
+    settings = read_settings(name, [], spec.script_parameters)
+    assert settings.learning_rate == info.learning_rates["all"]
 
 
 @pytest.mark.parametrize("name", RECIPES)
@@ -91,30 +89,13 @@ def test_a_row_has_only_fields_of_the_schema_and_keeps_their_defaults(name) -> N
 def test_a_participants_encoding_replaces_the_shared_one(a_training) -> None:
     fields = with_recipe(data={"files": ["a"], "encoding": "big5"}) | south_with(encoding="gb18030")
     spec = parse_spec(a_training(**fields))
-    read = [parse_arguments("SFT", spec.trainer_for(one).args) for one in spec.participants]
+    read = [read_settings("SFT", spec.trainer_for(one).args) for one in spec.participants]
     assert [one.encoding for one in read] == ["big5", "gb18030"]
 
 
 def test_every_field_is_the_setting_of_some_recipe() -> None:
     known = {setting for info in RECIPES.values() for setting in info.settings}
     assert SCHEMA.keys() - known == {"name", "data"}
-
-
-def test_a_row_is_all_that_the_operator_and_a_site_need() -> None:
-    program = """
-import dataclasses
-from fedtrain.contract import COLUMN_ROLES, RECIPES
-COLUMN_ROLES["score"] = "Column with a number."
-row = dataclasses.replace(RECIPES["SFT"], module="fedtrain.recipes.x", columns=(("text", "score"),))
-RECIPES["Regression"] = row
-from fedoperator.api import recipe, trainer
-from fedoperator.sites.records.consent.recipe_command import RecipeCommand
-spec = recipe.Recipe(name="Regression", data={"files": ["a"], "columns": {"score": "n"}})
-words = recipe.build_command(spec.name) + spec.build_arguments(None, lora=False)
-print(RecipeCommand.parse(trainer.TrainerFields(command=words)).info is row, *words)
-"""
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert ran.stdout == "True torchrun -m fedtrain.recipes.x --files=a --column=score=n\n", ran
 
 
 @pytest.mark.parametrize("name", ["Classification", "Embedding"])
@@ -200,7 +181,7 @@ def test_labels_cannot_be_reordered_once_the_training_has_started(a_training) ->
 def test_context_becomes_one_argument_for_each_column(a_training) -> None:
     data = {"files": ["a"], "columns": {"prompt": "note", "context": ["age", "ward"]}}
     spec = parse_spec(a_training(**with_recipe(data=data)))
-    assert read_as_recipe(spec).column == [
+    assert read_as_recipe(spec).columns == [
         ("prompt", "note"),
         ("context", "age"),
         ("context", "ward"),

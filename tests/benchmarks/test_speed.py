@@ -79,7 +79,7 @@ def test_its_training_is_valid(plan: Plan, pods: str) -> None:
 def test_the_timer_still_finds_the_recipes_step() -> None:
     code = (
         f"import runpy; runpy.run_path({str(systems.SCRIPTS / 'timing/sitecustomize.py')!r}); "
-        "from fedtrain.recipes.training import script; print(script.OrdinaryLoop._take_step)"
+        "from fedtrain.recipes.training import ordinary; print(ordinary.OrdinaryLoop._take_step)"
     )
     command = [sys.executable, "-c", code, "fedtrain.recipes.sft"]
     assert "take_timed_step" in subprocess.check_output(command, text=True, timeout=300)

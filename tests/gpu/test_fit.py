@@ -17,20 +17,20 @@ from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
 from fedtrain.privacy import budget
 from fedtrain.recipes.sft import pieces
+from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.token_classification.recipe import TokenClassification
-from fedtrain.recipes.training import recipe as recipe_module
+from fedtrain.recipes.training import context, script
 from fedtrain.recipes.training import runner as runner_module
-from fedtrain.recipes.training import script
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.memory import MemoryProbe, _ActivationLimit, count_free_bytes
 from fedtrain.recipes.training.micro_batches import MicroBatches
 from fedtrain.recipes.training.private_passes import PrivatePasses
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import watch_steps
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import SIZES, Site, a_model, a_tokenizer, distance, write_script
 from tests.support.tiers import for_release
 
@@ -169,7 +169,7 @@ def test_what_a_step_does_on_an_empty_card(site, case, expected):
         site.patch.setattr("fedtrain.contract.history.READING", 3)
     begin(site, lengths=(20, 9), intermediate_size=32, max_position_embeddings=128)
     if case == "local-only":  # the baseline Alone of a training with a budget
-        site.patch.setattr(recipe_module, "runs_local_only", lambda: True)
+        site.patch.setattr(context, "runs_local_only", lambda: True)
     seen = watch_steps_of_defaults(site)
     task = site.task(steps=1, packing=False, gradientCheckpointing=case == "checkpointing")
     torch.backends.cuda.enable_cudnn_sdp(True)
@@ -239,7 +239,7 @@ def test_only_a_pass_that_the_records_need_fails_a_round_and_it_does_so_early(si
     site.run(site.task(steps=1, maxLength=2048))
     shapes = watch_shapes(site)
     with site.patch.context() as patch:  # the baseline Alone of a training with a budget
-        patch.setattr(runner_module, "runs_local_only", lambda: True)
+        patch.setattr(context, "runs_local_only", lambda: True)
         with pytest.raises(ContractError, match="record of 2048 tokens"):
             site.run(site.task(1, 2, steps=1, maxLength=2048))
     write_records(site, SFT, (20, 1900))
@@ -316,18 +316,19 @@ def test_a_private_step_in_pieces_gives_the_clipped_sum_of_the_cpu(site):
         replace(site.task(1, attempt, **options), budget=BUDGET, unit="Samples")
         for attempt in (1, 2)
     )
-    passes, score = set(), SFT._score
+    passes, score = set(), NextTokenObjective._score
 
-    def note_pass(recipe, *given):
+    def note_pass(objective, *given):
+        model = objective.recipe.model
         is_checkpointing = any(
             vars(layer).get(f"{name}_checkpointing")
-            for layer in recipe.model.modules()
+            for layer in model.modules()
             for name in ("activation", "gradient")  # Transformers has renamed it
         )
-        passes.add((recipe.model.device.type, bool(recipe._pieces), is_checkpointing))
-        return score(recipe, *given)
+        passes.add((model.device.type, bool(objective._pieces), is_checkpointing))
+        return score(objective, *given)
 
-    site.patch.setattr(SFT, "_score", note_pass)
+    site.patch.setattr(NextTokenObjective, "_score", note_pass)
     with watch_steps(site.patch) as steps:
         site.run(on_gpu, words=words)
         with site.patch.context() as patch:
@@ -367,8 +368,7 @@ def test_a_model_without_checkpointing_trains_unless_it_is_required(site, capfd)
 def test_the_search_leaves_no_trace(tmp_path):
     a_model(attention_dropout=0.5).save_pretrained(tmp_path)
     a_tokenizer().save_pretrained(tmp_path)
-    tuning = read_tuning("SFT", {"maxLength": 16}, lora=False)
-    recipe = SFT(tmp_path, parse_arguments("SFT", []), tuning, rank=None, bf16=False)
+    recipe = build_recipe(SFT, tmp_path, maxLength=16)
     runner, model = ModelRunner(recipe), recipe.model
     model.register_buffer("passes", torch.zeros((), device="cuda"))
 
@@ -382,7 +382,7 @@ def test_the_search_leaves_no_trace(tmp_path):
         return [one.clone() for one in (*generators, *model.state_dict().values())]
 
     before = read_state()
-    tokens = runner.fit_training([recipe.make_up(4)], tuning, has_moments=False)
+    tokens = runner.fit_training([recipe.objective.make_up(4)], recipe.settings, has_moments=False)
     assert tokens == model.config.max_position_embeddings  # a packed row of the full length
     assert all(map(torch.equal, before, read_state()))
     assert all(weight.grad is None for weight in model.parameters())
@@ -441,8 +441,7 @@ def run_out_of_memory(*_):
 def test_a_sharded_pass_grows_up_to_the_longest_record_if_gathered_weights_end_the_search(tmp_path):
     a_model().save_pretrained(tmp_path)
     a_tokenizer().save_pretrained(tmp_path)
-    tuning = read_tuning("SFT", {}, lora=False)
-    recipe = SFT(tmp_path, parse_arguments("SFT", []), tuning, rank=None, bf16=False)
+    recipe = build_recipe(SFT, tmp_path)
     device = torch.device("cuda", 0)
     free = count_free_bytes(device)
 
@@ -460,12 +459,11 @@ def test_a_sharded_pass_grows_up_to_the_longest_record_if_gathered_weights_end_t
 def test_a_rank_with_many_short_records_makes_no_larger_pass_than_was_tried(tmp_path):
     a_model().save_pretrained(tmp_path)
     a_tokenizer().save_pretrained(tmp_path)
-    tuning = read_tuning("SFT", {"batchSize": 2}, lora=False)
-    recipe = SFT(tmp_path, parse_arguments("SFT", []), tuning, rank=None, bf16=False)
+    recipe = build_recipe(SFT, tmp_path, batchSize=2)
     runner = ModelRunner(recipe, micro_batch_size=4)
     # Equal shares of tokens can give a rank more than its share of a step's records.
-    records = [recipe.make_up(length) for length in (30, 4, 4, 4, 4)]
-    runner.fit_training(records, tuning, has_moments=False)
+    records = [recipe.objective.make_up(length) for length in (30, 4, 4, 4, 4)]
+    runner.fit_training(records, recipe.settings, has_moments=False)
     for training, rows in ((True, [2, 2, 1]), (False, [4, 1])):
         parts = runner.split(pad_records(records), training=training)
         assert [len(part["input_ids"]) for part in parts] == rows

@@ -12,7 +12,7 @@ from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.packing import pack_batch
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import a_model, a_tokenizer
 
 pytestmark = [pytest.mark.gpu, pytest.mark.release]
@@ -32,9 +32,8 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 def a_recipe(folder: Path, model: Any, lora: str | None = None, device: str = "cuda") -> SFT:
     model.save_pretrained(folder)
     a_tokenizer().save_pretrained(folder)
-    tuning = read_tuning("SFT", {"targetModules": lora.split(",")} if lora else {}, lora=bool(lora))
-    args = parse_arguments("SFT", ["--files=*"])
-    recipe = SFT(folder, args, tuning, rank=2 if lora else None, bf16=False)
+    targets = {"targetModules": lora.split(",")} if lora else {}
+    recipe = build_recipe(SFT, folder, rank=2 if lora else None, **targets)
     for name, weight in recipe.model.named_parameters():
         if "lora_B" in name:  # with zeros, lora_A would get no gradient
             torch.nn.init.normal_(weight, std=0.1)
@@ -50,18 +49,18 @@ def compare_with_whole_logits(recipe: SFT, batch: Batch, tolerance: float = 1e-5
     logits = model(**{k: v for k, v in batch.items() if k != "labels"}, use_cache=False).logits
     labels = batch["labels"][:, 1:]
     expected = functional.cross_entropy(logits[:, :-1].float().mT, labels, reduction="none").sum(1)
-    recipe.inspect_model()
+    recipe.objective.inspect_model()
     head, sizes = model.get_output_embeddings(), []
     forward = head.forward
     head.forward = lambda states: sizes.append(states.shape[:-1].numel()) or forward(states)
-    found = recipe.compute_losses(model, batch)
+    found = recipe.objective.compute_losses(model, batch)
     assert found.tolist() == pytest.approx(expected.tolist(), rel=tolerance)
     one, other = (
         torch.cat([part.ravel() for part in torch.autograd.grad(losses.sum(), trained)])
         for losses in (found, expected)
     )
     assert one.dist(other) < tolerance * other.norm()
-    losses, learned, wrong = zip(*recipe.predict(batch), strict=True)
+    losses, learned, wrong = zip(*recipe.scorer.predict(batch), strict=True)
     assert list(losses) == pytest.approx(expected.tolist(), rel=tolerance)
     assert list(learned) == (labels != -100).sum(1).tolist()
     is_wrong = logits[:, :-1].argmax(2) != labels
@@ -124,7 +123,7 @@ def test_attention_gets_a_mask_only_if_a_token_could_see_the_padding(
         return attend(*given, **named)
 
     monkeypatch.setattr(functional, "scaled_dot_product_attention", note_mask)
-    recipe.compute_losses(recipe.model, batch)
+    recipe.objective.compute_losses(recipe.model, batch)
     assert masks == [not is_causal]
 
 
@@ -135,16 +134,18 @@ def test_the_cpu_computes_all_logits_at_once(tmp_path: Path) -> None:
 
 def test_pieces_can_be_part_of_a_checkpoint_as_in_a_private_pass(tmp_path: Path) -> None:
     recipe = a_recipe(tmp_path, a_model())
-    compute = recipe.compute_losses
-    recipe.compute_losses = lambda *given: checkpoint(compute, *given, use_reentrant=False)
+    compute = recipe.objective.compute_losses
+    recipe.objective.compute_losses = lambda *given: checkpoint(
+        compute, *given, use_reentrant=False
+    )
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == TOKENS
 
 
 def test_a_row_that_learns_nothing_still_reaches_every_weight(tmp_path: Path) -> None:
     recipe = a_recipe(tmp_path, a_model())
-    recipe.inspect_model()
+    recipe.objective.inspect_model()
     batch = pad_records([{"input_ids": [1, 2], "labels": [-100, -100]}])
-    losses = recipe.compute_losses(recipe.model, {k: v.cuda() for k, v in batch.items()})
+    losses = recipe.objective.compute_losses(recipe.model, {k: v.cuda() for k, v in batch.items()})
     losses.sum().backward()
     assert losses.tolist() == [0]
     assert not any(weight.grad.any() for weight in recipe.model.parameters())
@@ -158,11 +159,14 @@ def test_a_pass_needs_less_memory_than_the_logits_of_its_tokens(
     model = a_model()
     model.resize_token_embeddings(words, mean_resizing=False)
     recipe = a_recipe(tmp_path, model, lora="q_proj")
-    recipe.inspect_model()
-    for record in (recipe.make_up(2), recipe.make_up(length)):  # cuBLAS allocates in the first
+    recipe.objective.inspect_model()
+    for record in (
+        recipe.objective.make_up(2),
+        recipe.objective.make_up(length),
+    ):  # cuBLAS allocates in the first
         batch = {name: rows.cuda() for name, rows in pad_records([record]).items()}
         torch.cuda.reset_peak_memory_stats()
         before = torch.cuda.memory_allocated()
-        recipe.compute_losses(recipe.model, batch).sum().backward()
-        recipe.predict(batch)
+        recipe.objective.compute_losses(recipe.model, batch).sum().backward()
+        recipe.scorer.predict(batch)
     assert torch.cuda.max_memory_allocated() - before < 4 * words * length

@@ -10,16 +10,18 @@ import pytest
 from pyarrow import parquet
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import DataOptions, prepare_splits
+from fedtrain.recipes.data import prepare_splits
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord, try_record
-from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder, LabeledTextReader
 from fedtrain.recipes.text_classification.label_cells import read_label_names
-from fedtrain.recipes.token_classification.encoder import TagEncoder, TagReader
-from fedtrain.recipes.token_classification.tags import Kinds, name_classes
+from tests.support.recipes.parts import (
+    Options,
+    a_label_encoder,
+    a_reader,
+    a_tag_encoder,
+    an_sft_encoder,
+)
 from tests.support.recipes.records import get_tokenizer
 
 LABELS = ["flu", "cold", "gout"]
@@ -279,17 +281,19 @@ def spell(value):
 
 def read(path, recipe, labels=LABELS, label_map=None, **settings):
     """Each record's labels, its text with the [entities], or its problem."""
-    options = DataOptions(files=(path.name,), **settings)
+    options = Options(files=(path.name,), **settings)
     if recipe == "tags":
-        reader = TagReader(options, Kinds(labels, label_map or {}))
+        reader = a_reader("TokenClassification", options, labels=labels, label_map=label_map or {})
     else:
-        reader = LabeledTextReader(options, labels, label_map or {}, multi_label=recipe == "multi")
+        reader = a_label_encoder(
+            get_tokenizer(), options, labels, label_map, recipe == "multi"
+        ).reader
     columns = Columns(options.columns, reader.shapes, reader.flatten, unread=reader.unread_formats)
 
     def describe(values):
         if isinstance(values, UnusableRecord):
             raise values
-        found = reader.read_values(values, columns)
+        found = reader.read(values, columns)
         if recipe != "tags":
             return [labels[at] for at in found[1]]
         text = found.text
@@ -297,20 +301,18 @@ def read(path, recipe, labels=LABELS, label_map=None, **settings):
             text = f"{text[:start]}[{text[start:end]}]{text[end:]}"
         return text
 
-    own = recipe == "tags" and reader.read_file(path, columns, Location(path.name), [])
-    records = own or read_file(path.parent, path.name, columns, [], private=options.private)
+    records = reader.read_file(path, columns, Location(path.name), [])
     return [try_record(describe, record.values) for record in records]
 
 
 def prepare(path, recipe, label_map=None, **settings):
     """The number of records that a training gets, and its log."""
-    options, log = DataOptions(files=(path.name,), **settings), []
+    options, log = Options(files=(path.name,), **settings), []
     if recipe == "tags":
-        classes = list(name_classes(LABELS).values())
-        encoder = TagEncoder(get_tokenizer(), options, Kinds(LABELS, label_map or {}), classes)
+        encoder = a_tag_encoder(get_tokenizer(), options, LABELS, label_map)
     else:
         is_multi = recipe == "multi"
-        encoder = LabeledTextEncoder(get_tokenizer(), options, LABELS, {}, multi_label=is_multi)
+        encoder = a_label_encoder(get_tokenizer(), options, LABELS, {}, multi_label=is_multi)
     training, _ = prepare_splits(path.parent, options, encoder, path.parent / ".c", log=log.append)
     return len(training.records), "\n".join(log)
 
@@ -383,8 +385,8 @@ def test_rejected_records_are_no_damage(tmp_path):
 )
 def test_sft_leaves_out_what_was_not_accepted_in_prodigy(tmp_path, file, settings, count):
     write(tmp_path / file, [prodigy(one, reply=one) for one in ("reject", "accept", "ignore")])
-    options = DataOptions(files=(file,), **settings)
-    encoder = ExampleEncoder(get_tokenizer(), options)
+    options = Options(files=(file,), **settings)
+    encoder = an_sft_encoder(get_tokenizer(), options)
     training, _ = prepare_splits(tmp_path, options, encoder, tmp_path / ".c", log=print)
     assert len(training.records) == count
 

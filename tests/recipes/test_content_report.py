@@ -8,14 +8,12 @@ import tokenizers
 import transformers
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import DataOptions, Encoded, prepare_splits
+from fedtrain.recipes.data import Encoded, prepare_splits
 from fedtrain.recipes.data.content_report import MULTILINGUAL_MODEL, ContentReport
 from fedtrain.recipes.data.record_types import LeftOut, Location
-from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
-from fedtrain.recipes.token_classification.encoder import TagEncoder
-from fedtrain.recipes.token_classification.tags import Kinds, name_classes
 from tests.support.recipes.classifier import ClassifierSite
+from tests.support.recipes.parts import Options, a_label_encoder, a_tag_encoder, an_sft_encoder
 
 pytestmark = pytest.mark.thorough
 
@@ -37,23 +35,22 @@ def a_tokenizer():
 
 
 def classify(options):
-    return LabeledTextEncoder(a_tokenizer(), options, LABELS, {}, multi_label=False)
+    return a_label_encoder(a_tokenizer(), options, LABELS, {}, multi_label=False)
 
 
 def tag(options):
-    classes = list(name_classes(LABELS).values())
-    return TagEncoder(a_tokenizer(), options, Kinds(LABELS, {}), classes)
+    return a_tag_encoder(a_tokenizer(), options, LABELS)
 
 
 def generate(options):
-    return ExampleEncoder(a_tokenizer(), options)
+    return an_sft_encoder(a_tokenizer(), options)
 
 
 def read(folder, create, *files, told=None, **options):
     """The log of reading the files, of which each is a list of records."""
     for number, records in enumerate(files):
         (folder / f"{number}.jsonl").write_text("".join(json.dumps(r) + "\n" for r in records))
-    options, log = DataOptions(files=("*.jsonl",), **options), []
+    options, log = Options(files=("*.jsonl",), **options), []
     tell = (told if told is not None else []).append
     prepare_splits(folder, options, create(options), folder / ".c", log=log.append, tell_owner=tell)
     return "\n".join(log)
@@ -92,7 +89,7 @@ def test_a_file_for_each_annotator_gets_two_warnings(tmp_path):
 
 
 def test_comparing_texts_takes_no_memory_for_each():
-    report = ContentReport("files", classify(DataOptions(files=("*",))))
+    report = ContentReport("files", classify(Options(files=("*",))))
     tracemalloc.start()
     for text in map(str, range(10_000)):
         report.add(Encoded(rows=[], key=text, content=[text], labels=[0]), Location("a.csv"))
@@ -143,13 +140,13 @@ def test_a_typo_is_tolerated_at_a_participant_that_lacks_another_label(tmp_path)
 
 def test_records_that_are_left_out_are_no_damage_unless_a_file_has_no_others(tmp_path):
     class Rejecting(LabeledTextEncoder):
-        def encode(self, values, columns):
+        def encode_record(self, values, *more):
             if values["label"] == "positive":
                 raise LeftOut("the annotator rejected it")
-            return super().encode(values, columns)
+            return super().encode_record(values, *more)
 
     def create(options):
-        return Rejecting(a_tokenizer(), options, LABELS, {}, multi_label=False)
+        return Rejecting(classify(options).reader, a_tokenizer())
 
     rejected = [{"text": "visit", "label": "positive"}] * 600
     log = read(tmp_path, create, USUAL + rejected)

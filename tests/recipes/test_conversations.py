@@ -8,10 +8,11 @@ import pytest
 from fedtrain.errors import DataError
 from fedtrain.recipes import data
 from fedtrain.recipes.data import IGNORED, DataOptions
-from fedtrain.recipes.sft.encoder import ExampleEncoder
+from fedtrain.recipes.data.remedies import Caution
 from fedtrain.recipes.sft.questions import read_question
 from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.template import ChatTemplate
+from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.records import decode, load
 from tests.support.recipes.sft import Site
@@ -171,7 +172,7 @@ def test_a_template_that_drops_a_part_is_refused_by_name(tmp_path, name, record,
 def test_a_call_is_scored_as_the_model_would_write_it():
     tokenizer = a_chat_tokenizer(read_template("qwen2_5"))
     stops = tokenizer.convert_tokens_to_ids(["<|im_end|>"])
-    encoder = ExampleEncoder(tokenizer, DataOptions(files=()), stops=stops, max_new_tokens=200)
+    encoder = an_sft_encoder(tokenizer, DataOptions(files=()), stops=stops, max_new_tokens=200)
     encoded = encode(encoder, messages=json.dumps(a_tool_chat()[:2]))
     assert read_question({"extra": encoded.extra}).expected == f"<tool_call>\n{CALL}\n</tool_call>"
 
@@ -279,7 +280,8 @@ def test_a_prompt_that_has_the_template_already_gets_a_warning():
     encoder = an_encoder(a_chat_tokenizer(CHATML))
     assert not encode(encoder, prompt="a </s>", completion="b<|im_end|>").remarks
     (remark,) = encode(encoder, prompt="<|im_start|>user\na", completion="b").remarks
-    assert remark.startswith("warning: has a prompt with tokens of the chat template")
+    assert isinstance(remark, Caution)
+    assert remark.startswith("has a prompt with tokens of the chat template")
 
 
 def test_predict_shows_the_answer_that_it_scores(tmp_path, monkeypatch, predict):

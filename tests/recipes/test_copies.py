@@ -7,8 +7,8 @@ from blake3 import blake3
 
 from fedtrain.contract import DATA_LOG, SCRATCH_ENV, DataFile, find_facts
 from fedtrain.recipes.data import DataOptions, copies, pieces, prepare_splits
-from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.training.private_data import prepare_privately
+from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.records import get_tokenizer
 from tests.support.sites.privacy_limits import BUDGET, offer
 
@@ -23,7 +23,7 @@ def write(file, numbers):
 
 def list_arguments(folder, **options):
     options = DataOptions(max_length=32, **options)
-    return folder, options, ExampleEncoder(get_tokenizer(), options), folder / ".cache"
+    return folder, options, an_sft_encoder(get_tokenizer(), options), folder / ".cache"
 
 
 def find_copies(folder, **options):

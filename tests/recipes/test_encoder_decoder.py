@@ -16,16 +16,15 @@ from fedtrain.hf.merge import merge
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft import recipe
-from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.pieces import plan_pieces
 from fedtrain.recipes.sft.questions import is_cut
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.micro_batches import MicroBatches
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, ODD, ORDINARY, watch_steps
 from tests.support.recipes.encoder_decoder import KINDS, save_base
+from tests.support.recipes.parts import an_sft_encoder, build_recipe
 from tests.support.recipes.sft import FILES, Site, distance, write_script
 from tests.support.tiers import for_release
 
@@ -63,8 +62,7 @@ def evaluate(site, **parameters):
 
 
 def load_recipe(site):
-    tuning = read_tuning("SFT", {}, lora=False)
-    return recipe.SFT(site.base, parse_arguments("SFT", FILES), tuning, rank=None, bf16=False)
+    return build_recipe(recipe.SFT, site.base, *FILES)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -75,10 +73,10 @@ def test_the_loss_and_its_gradients_are_those_of_transformers(site, kind):
     expected = compute_loss(sft.model, site.base)
     gradients = torch.autograd.grad(expected, weights)
     batch = pad_records(sft.tokenizer(prompt, text_target=answer) for prompt, answer in PAIRS)
-    for pieces in (None, replace(plan_pieces(sft.model, sft._head), tokens=3)):
-        sft._pieces = pieces
+    for pieces in (None, replace(plan_pieces(sft.model, sft.objective._head), tokens=3)):
+        sft.objective._pieces = pieces
         losses = (runner.sum_losses(sft.model, part) for part in runner.split(batch, training=True))
-        loss = sum(losses) / sft.count_targets(batch).sum()
+        loss = sum(losses) / sft.objective.count_targets(batch).sum()
         torch.testing.assert_close(loss, expected)
         torch.testing.assert_close(torch.autograd.grad(loss, weights), gradients)
 
@@ -152,7 +150,7 @@ def test_a_long_prompt_and_a_long_answer_do_not_affect_each_other(site):
     options, prompt = DataOptions(files=("train.jsonl",), max_length=8), "w5 " * 20 + "w6"
     write(site, [{"prompt": prompt, "completion": "w7 " * length} for length in (1, 20)])
     for shorten in (False, True):
-        encoder = ExampleEncoder(tokenizer, options, shorten=shorten, separate_answers=True)
+        encoder = an_sft_encoder(tokenizer, options, shorten_prompts=shorten, separate_answers=True)
         (short, long), _ = prepare(site.data, options, encoder, site.base / "cache")
         assert short["input_ids"][-2:] == long["input_ids"][-2:] == [6 if shorten else 5, 2]
         assert (is_cut(short), is_cut(long), long["labels"]) == (False, True, [7] * 8)
@@ -230,7 +228,7 @@ def test_a_training_that_began_without_the_encoder_does_not_continue(site, lora)
     save_base("bart", site.base)
     with site.patch.context() as patch:  # as up to version 0.3.0
         patch.setattr(recipe, "check_encoder_decoder", lambda *_: None)
-        patch.setattr(recipe, "choose_class", lambda *_, old: transformers.AutoModelForCausalLM)
+        patch.setattr(recipe, "choose_class", lambda *_: transformers.AutoModelForCausalLM)
         site.begin(*["--lora"] * lora)
     with pytest.raises(ContractError, match=r"without its encoder.*new training"):
         site.run(site.task())

@@ -24,16 +24,17 @@ RECORDS = [(first, last) for first in range(5, 18) for last in (18, 19)]
 SCRIPT = """
 import json, os, pathlib, signal
 from fedtrain import Round
+from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training import script
 
 notes, rank = pathlib.Path(os.environ["NOTES"]), os.environ["RANK"]
-compute, resume, step, seen = SFT.compute_losses, Round.resume, Round.step, []
+compute, resume, step, seen = NextTokenObjective.compute_losses, Round.resume, Round.step, []
 
-def note_records(recipe, model, batch):
-    if recipe.count_targets(batch).any():  # A rank without records gets a filler.
+def note_records(objective, model, batch):
+    if objective.count_targets(batch).any():  # A rank without records gets a filler.
         seen.extend(batch["input_ids"][:, 1:3].tolist())
-    return compute(recipe, model, batch)
+    return compute(objective, model, batch)
 
 def end_step(rnd):
     step(rnd)
@@ -46,7 +47,7 @@ def end_step(rnd):
         os.kill(os.getpid(), signal.SIGKILL)
     rnd._checkpointer.ranks.gather(None)
 
-SFT.compute_losses, Round.step = note_records, end_step
+NextTokenObjective.compute_losses, Round.step = note_records, end_step
 Round.resume = lambda rnd, **parts: resume(rnd, every=1, **parts)
 script.run_recipe(SFT, ["--files=train.jsonl"])
 """

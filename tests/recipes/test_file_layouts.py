@@ -9,8 +9,8 @@ import pytest
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import DamagedRecord, UnusableRecord
+from tests.support.recipes.parts import read_file
 
 SHAPES = [(("prompt", "completion"), ()), (("text",), ())]
 both_modes = pytest.mark.parametrize("private", [False, True])

@@ -11,8 +11,10 @@ from fedtrain import contract
 from fedtrain.contract import BASE_ENV, DATA_ENV, Role
 from fedtrain.errors import ContractError
 from fedtrain.recipes.sft.generation import Generator
+from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.sft.template import Frame
 from tests.support.privacy.hospital import BUDGET
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import SIZES, Site, a_tokenizer, write_script
 from tests.support.text_scores import count_pairs
 from tests.support.tiers import for_release
@@ -94,7 +96,7 @@ def test_a_batch_gives_the_answers_of_one_prompt_at_a_time(kind, options):
     expected = [generate_alone(model, one, min(LIMIT, context - len(one))) for one in prompts]
     assert len(set(map(len, expected))) > 1
     model.generation_config.update(do_sample=True, repetition_penalty=9.0, min_new_tokens=4)
-    assert Generator(model, LIMIT).generate(prompts, tokens=100) == expected
+    assert Generator(model, LIMIT, stops_early=True).generate(prompts, tokens=100) == expected
 
 
 def test_short_prompts_are_not_padded_to_the_length_of_a_very_long_one():
@@ -102,7 +104,7 @@ def test_short_prompts_are_not_padded_to_the_length_of_a_very_long_one():
     model.register_forward_pre_hook(
         lambda _, __, inputs: shapes.append(inputs["input_ids"].shape), with_kwargs=True
     )
-    Generator(model, 1).generate([[5] * 2, [6] * 30, [7] * 3, [8] * 3])
+    Generator(model, 1, stops_early=True).generate([[5] * 2, [6] * 30, [7] * 3, [8] * 3])
     assert shapes == [(1, 30), (3, 3)]
 
 
@@ -218,12 +220,14 @@ def test_two_ranks_report_what_one_does(site, kind, fsdp, lora):
 @pytest.mark.promise
 def test_with_a_budget_the_weights_do_not_decide_how_long_generating_takes(site, monkeypatch):
     model, prompts, rows = build_model("llama"), [[n, n + 1] for n in range(5, 25)], []
-    expected = Generator(model, LIMIT).generate(prompts)
+    expected = Generator(model, LIMIT, stops_early=True).generate(prompts)
     assert len({len(answer) for answer in expected}) > 1
     site.begin("--lora", "--one-record-per-patient", GENERATE)
     monkeypatch.setenv(
         contract.TASK_ENV, contract.encode_task(site.exchange.evaluate(budget=BUDGET))
     )
     model.register_forward_hook(lambda _, __, output: rows.append(len(output.logits)))
-    assert Generator(model, LIMIT).generate(prompts) == expected
+    recipe = build_recipe(SFT, site.base, f"--max-new-tokens={LIMIT}")
+    recipe.model = model
+    assert recipe.scorer._generator.generate(prompts) == expected
     assert rows == [len(prompts)] * LIMIT

@@ -7,7 +7,7 @@ import pytest
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions, prepare
-from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
+from tests.support.recipes.parts import a_label_encoder
 from tests.support.recipes.records import get_tokenizer
 
 pytestmark = pytest.mark.thorough
@@ -18,7 +18,7 @@ LABELS = ["Cardiology", "ear, nose and throat", "1", "Hépatologie"]
 def read(folder, rows, *, label_map=None, multi_label=False, log=print, **options):
     (folder / "a.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
     options = DataOptions(files=("a.jsonl",), **options)
-    encoder = LabeledTextEncoder(
+    encoder = a_label_encoder(
         get_tokenizer(), options, LABELS, label_map or {}, multi_label=multi_label
     )
     records, _ = prepare(folder, options, encoder, folder / ".c", log=log)

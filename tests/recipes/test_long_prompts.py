@@ -7,10 +7,10 @@ import pytest
 
 from fedtrain.errors import DataError
 from fedtrain.recipes import data
-from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.questions import read_question
 from fedtrain.recipes.sft.shortening import GAP
 from tests.support.recipes.encoder_decoder import save_base
+from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.records import decode, get_tokenizer
 from tests.support.recipes.sft import Site
 
@@ -24,8 +24,12 @@ def read(tmp_path):
     def run(*records, shorten=True, system="Be brief.", split=0, new=None, **more):
         (tmp_path / "a.jsonl").write_text("\n".join(map(json.dumps, records)))
         options = data.DataOptions(files=("a.jsonl",), **{"max_length": LIMIT} | more)
-        encoder = ExampleEncoder(
-            get_tokenizer(), options, system, shorten=shorten, max_new_tokens=new
+        encoder = an_sft_encoder(
+            get_tokenizer(),
+            options,
+            system_prompt=system,
+            shorten_prompts=shorten,
+            max_new_tokens=new,
         )
         return data.prepare(tmp_path, options, encoder, tmp_path / ".cache")[split]
 

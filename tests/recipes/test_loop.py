@@ -13,6 +13,7 @@ from fedtrain.contract import Exit
 from fedtrain.distributed import collective
 from fedtrain.errors import ContractError
 from fedtrain.privacy import budget, ledger
+from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
@@ -106,16 +107,16 @@ def test_hang_detection_covers_the_first_step_but_not_the_preparation(site, priv
 
 @pytest.mark.promise
 def test_a_private_pass_is_paid_for_and_finds_no_trace_of_an_earlier_one(site):
-    compute, seen = SFT.compute_losses, []
+    compute, seen = NextTokenObjective.compute_losses, []
 
-    def leave_trace(recipe, model, batch):
+    def leave_trace(objective, model, batch):
         frequencies = model.model.rotary_emb.inv_freq
         if batch["input_ids"][0, 0]:  # a made-up record begins with token 0
             seen.append((len(ledger.read(site.federation.scratch).lines), float(frequencies[0])))
         frequencies += 1
-        return compute(recipe, model, batch)
+        return compute(objective, model, batch)
 
-    site.patch.setattr(SFT, "compute_losses", leave_trace)
+    site.patch.setattr(NextTokenObjective, "compute_losses", leave_trace)
     with watch_steps(site.patch):
         site.run(make_private(site.task(steps=2)), words=("--micro-batch-size=1",))
     assert len(seen) == 10

@@ -1,7 +1,5 @@
 """The recipes adapt layers that can be aggregated and merged, or refuse before they train."""
 
-from dataclasses import replace
-
 import pytest
 import torch
 from peft import LoraConfig, get_peft_model
@@ -10,8 +8,9 @@ from transformers import AutoModelForCausalLM
 from fedtrain.contract import BASE_ENV, TASK_ENV, encode_task
 from fedtrain.errors import ContractError
 from fedtrain.hf import merge
+from fedtrain.recipes.sft.settings import SFTSettings
+from fedtrain.recipes.training.context import read_context
 from fedtrain.recipes.training.lora import add_lora
-from fedtrain.recipes.training.settings import read_tuning
 from tests.support.models.adapters import Training
 from tests.support.models.checkpoints import a_multimodal_checkpoint, texts_of
 from tests.support.models.language_model import TOKENS, moved
@@ -53,8 +52,9 @@ def save(kind, base):
 
 
 def adapt(base, *targets):
-    tuning = replace(read_tuning("SFT", {}, lora=True), target_modules=targets)
-    return add_lora(AutoModelForCausalLM.from_pretrained(base), tuning, 2, "CAUSAL_LM").eval()
+    settings = SFTSettings.create(target_modules=targets)
+    model = AutoModelForCausalLM.from_pretrained(base)
+    return add_lora(model, settings, read_context(), 2, "CAUSAL_LM").eval()
 
 
 def list_adapted(model):
@@ -127,7 +127,7 @@ def test_a_base_model_that_could_not_be_merged_is_refused():
     model = a_model()
     model.config.quantization_config = {"quant_method": "gptq"}
     with pytest.raises(ContractError, match="gptq") as raised:
-        add_lora(model, read_tuning("SFT", {}, lora=True), 2, "CAUSAL_LM")
+        add_lora(model, SFTSettings.create(), read_context(), 2, "CAUSAL_LM")
     assert raised.value.reason == "ModelUnsupported"
 
 

@@ -16,15 +16,15 @@ from transformers import (
 
 from fedtrain.recipes.text_classification.label_names import initialize_head
 from fedtrain.recipes.training.loading import load_pretrained
-from fedtrain.recipes.training.settings import read_tuning
 from fedtrain.recipes.training.sharding import place_model
+from tests.support.recipes.parts import read_settings
 from tests.support.recipes.sft import a_model, a_tokenizer
 
 
 def load(folder: Path, auto_class: Any, *, fsdp: bool) -> Any:
     torch.manual_seed(0)
-    tuning = read_tuning("SFT", {"fsdp": fsdp}, lora=False)
-    return load_pretrained(auto_class, folder, tuning, "a model", bf16=True, frozen=False)[0]
+    settings = read_settings("SFT", [], {"fsdp": fsdp})
+    return load_pretrained(auto_class, folder, settings, "a model", bf16=True, frozen=False)[0]
 
 
 def list_tensors(model: Any) -> dict[str, torch.Tensor]:
@@ -67,9 +67,9 @@ def test_a_frozen_base_stays_mapped_until_it_is_placed(
     a_tokenizer().save_pretrained(tmp_path)
 
     def adapt(*, fsdp: bool) -> Any:
-        tuning = read_tuning("SFT", {"fsdp": fsdp}, lora=True)
+        settings = read_settings("SFT", [], {"fsdp": fsdp})
         base, *_ = load_pretrained(
-            AutoModelForCausalLM, tmp_path, tuning, "a model", bf16=bf16, frozen=True
+            AutoModelForCausalLM, tmp_path, settings, "a model", bf16=bf16, frozen=True
         )
         torch.manual_seed(0)
         return get_peft_model(base, LoraConfig(target_modules="all-linear"))
@@ -89,9 +89,9 @@ def test_pointing_a_head_at_its_labels_does_not_widen_a_frozen_base(tmp_path: Pa
     config = BertConfig(vocab_size=len(a_tokenizer()), num_hidden_layers=1, **sizes)
     BertForSequenceClassification(config).half().save_pretrained(tmp_path)
     a_tokenizer().save_pretrained(tmp_path)
-    tuning = read_tuning("TextClassification", {"fsdp": True}, lora=True)
+    settings = read_settings("TextClassification", [], {"fsdp": True})
     model, tokenizer, _ = load_pretrained(
-        AutoModelForSequenceClassification, tmp_path, tuning, "a model", bf16=True, frozen=True
+        AutoModelForSequenceClassification, tmp_path, settings, "a model", bf16=True, frozen=True
     )
     initialize_head(model, tokenizer)
     assert {one.dtype for one in model.parameters()} == {torch.bfloat16}

@@ -97,7 +97,7 @@ def test_a_model_that_was_trained_as_its_text_model_stays_one(site, tmp_path, pr
     save_family(BY_NAME["Qwen3.5"], site.base)
     with site.patch.context() as patch:
         patch.setattr(history, "READING", reading)
-        patch.setattr(recipe, "choose_class", lambda *_, old: transformers.AutoModelForCausalLM)
+        patch.setattr(recipe, "choose_class", lambda *_: transformers.AutoModelForCausalLM)
         publish(site, "--lora")
     site.run(task := site.task(steps=1))
     assert site.update(task).any()

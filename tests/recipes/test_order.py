@@ -11,7 +11,7 @@ import pytest
 from fedtrain import Round
 from fedtrain.contract import SCRATCH_ENV, count_drawn, history
 from fedtrain.participant.exchange_store import Store
-from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training import time_limit
 from fedtrain.recipes.training.batches import RoundBatches
 from tests.support.recipes.sft import Site
@@ -24,16 +24,16 @@ WORDS = list(itertools.product(range(5, 17), (17, 18)))
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     """A participant whose records each have two words of their own. `seen` gets those words."""
-    site, compute = Site(tmp_path, monkeypatch), SFT.compute_losses
+    site, compute = Site(tmp_path, monkeypatch), NextTokenObjective.compute_losses
     rows = ({"prompt": f"w{first} w{last}", "completion": "w19"} for first, last in WORDS)
     (site.data / "train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
     site.seen = []
 
-    def note_words(recipe, model, batch):
+    def note_words(objective, model, batch):
         site.seen += map(tuple, batch["input_ids"][:, 1:3].tolist())
-        return compute(recipe, model, batch)
+        return compute(objective, model, batch)
 
-    monkeypatch.setattr(SFT, "compute_losses", note_words)
+    monkeypatch.setattr(NextTokenObjective, "compute_losses", note_words)
     return site
 
 

@@ -12,7 +12,7 @@ import pytest
 from fedtrain.errors import DataError, TryAgain
 from fedtrain.recipes.data import DataOptions, file_digests, pieces, prepare_splits
 from fedtrain.recipes.data.tokenizing import TokenizePass
-from fedtrain.recipes.sft.encoder import ExampleEncoder
+from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.records import decode, get_tokenizer, load
 
 
@@ -24,7 +24,7 @@ def write_lines(count, seed=0):
 
 def read(folder, cache="cache", workers=1, lines=None, **options):
     options = DataOptions(files=("*.jsonl*",), max_length=32, **options)
-    encoder, log = ExampleEncoder(get_tokenizer(), options), [] if lines is None else lines
+    encoder, log = an_sft_encoder(get_tokenizer(), options), [] if lines is None else lines
     splits = prepare_splits(
         folder, options, encoder, folder / cache, log=log.append, workers=workers
     )

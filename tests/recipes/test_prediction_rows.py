@@ -9,8 +9,7 @@ from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.prediction import rows
 from fedtrain.recipes.prediction.output import escape_formula
-from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
-from tests.support.recipes.records import get_tokenizer
+from tests.support.recipes.parts import a_reader
 
 EMPTY, HEADER = "the row is empty", "the row repeats the header"
 
@@ -18,8 +17,8 @@ EMPTY, HEADER = "the row is empty", "the row repeats the header"
 def read(path):
     """Each row's text, or the reason why it has none."""
     options = DataOptions(files=())
-    encoder = LabeledTextEncoder(get_tokenizer(), options, ["a", "b"], {}, multi_label=False)
-    records = list(rows.read_rows(path, options, encoder, rows.InputColumns(options, encoder), []))
+    reader = a_reader("TextClassification", options, labels=["a", "b"])
+    records = list(rows.read_rows(path, reader, rows.InputColumns(reader), []))
     assert all(record.whole for record in records)
     values = (record.values for record in records)
     return [str(one) if isinstance(one, UnusableRecord) else one["text"] for one in values]

@@ -8,10 +8,11 @@ import transformers
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.sft import prefix
+from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.packing import pack_batch
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import SIZES, Site, a_tokenizer, distance, write_script
 
 SYSTEM = "--system-prompt=w10 w11 w12 w13 w14 w15"
@@ -44,11 +45,10 @@ def a_recipe(folder, kind="llama", config=None, *, rank=None, words=(), **parame
     config = transformers.AutoConfig.for_model(kind, **options)
     transformers.AutoModelForCausalLM.from_config(config).save_pretrained(folder)
     a_tokenizer().save_pretrained(folder)
-    tuning = read_tuning("SFT", parameters, lora=rank is not None)
-    recipe = SFT(folder, parse_arguments("SFT", [SYSTEM, *words]), tuning, rank=rank, bf16=False)
+    recipe = build_recipe(SFT, folder, SYSTEM, *words, rank=rank, **parameters)
     recipe.tokenizer = a_tokenizer()  # Some model types replace its class when they load it.
-    recipe.inspect_model()
-    recipe.may_mix_rows, recipe.shapes = True, []
+    recipe.objective.inspect_model()
+    recipe.objective.may_mix_rows, recipe.shapes = True, []
     recipe.model.train().get_input_embeddings().register_forward_pre_hook(
         lambda _, given: recipe.shapes.append(tuple(given[0].shape))
     )
@@ -57,7 +57,7 @@ def a_recipe(folder, kind="llama", config=None, *, rank=None, words=(), **parame
 
 def differentiate(recipe, batch):
     trained = [weight for weight in recipe.model.parameters() if weight.requires_grad]
-    losses = recipe.compute_losses(recipe.model, batch)
+    losses = recipe.objective.compute_losses(recipe.model, batch)
     gradients = torch.autograd.grad(losses.sum(), trained)
     return losses.detach(), torch.cat([one.flatten() for one in gradients]).numpy()
 
@@ -75,12 +75,12 @@ def differentiate(recipe, batch):
 def test_losses_gradients_and_scores_are_those_of_separate_rows(tmp_path, kind, options):
     recipe = a_recipe(tmp_path, kind, **{"config": NO_DROPOUT} | options)
     batch = pad_records(RECORDS + UNUSUAL)
-    (losses, gradient), scores = differentiate(recipe, batch), recipe.predict(batch)
-    recipe._shared = None
+    (losses, gradient), scores = differentiate(recipe, batch), recipe.scorer.predict(batch)
+    recipe.objective._shared = None
     expected_losses, expected_gradient = differentiate(recipe, batch)
     torch.testing.assert_close(losses, expected_losses)
     assert distance(gradient, expected_gradient) < 1e-5
-    torch.testing.assert_close(scores, recipe.predict(batch), rtol=1e-5, atol=0)
+    torch.testing.assert_close(scores, recipe.scorer.predict(batch), rtol=1e-5, atol=0)
     assert [rows for rows, _ in recipe.shapes] == [1, 1, 7, 7]
 
 
@@ -88,17 +88,17 @@ def test_losses_gradients_and_scores_are_those_of_separate_rows(tmp_path, kind, 
 @pytest.mark.parametrize("kind", prefix.MODEL_TYPES)
 def test_a_cached_prefix_gives_the_same_losses(tmp_path, kind):
     recipe = a_recipe(tmp_path, kind, NO_DROPOUT, words=["--cache-prefix"])
-    recipe.may_mix_rows, batch = False, pad_records(RECORDS)
+    recipe.objective.may_mix_rows, batch = False, pad_records(RECORDS)
     expected, _ = differentiate(recipe, batch)
-    recipe.begin_private_step()
+    recipe.objective.begin_private_step()
     torch.testing.assert_close(differentiate(recipe, batch)[0], expected)
     assert recipe.shapes == [(3, 16), (1, len(PREFIX)), (3, 6)]
 
 
 def test_what_only_the_records_have_in_common_is_not_shared(tmp_path):
     recipe = a_recipe(tmp_path)
-    recipe.predict(pad_records([RECORDS[0]] * 3))
-    recipe.predict(pad_records([UNUSUAL[1]] * 3))
+    recipe.scorer.predict(pad_records([RECORDS[0]] * 3))
+    recipe.scorer.predict(pad_records([UNUSUAL[1]] * 3))
     assert recipe.shapes == [(1, len(PREFIX) + 3 * 6), (3, 5)]
 
 
@@ -120,16 +120,16 @@ def test_what_only_the_records_have_in_common_is_not_shared(tmp_path):
 def test_other_models_keep_a_row_for_each_record(tmp_path, capfd, kind, config, cause):
     recipe = a_recipe(tmp_path, kind, config, words=["--cache-prefix"])
     assert cause in capfd.readouterr().err.partition("cachePrefix has no effect")[2]
-    recipe.begin_private_step()
-    recipe.compute_losses(recipe.model, pad_records(RECORDS))
+    recipe.objective.begin_private_step()
+    recipe.objective.compute_losses(recipe.model, pad_records(RECORDS))
     recipe.model.eval()
-    recipe.predict(pad_records(RECORDS))
+    recipe.scorer.predict(pad_records(RECORDS))
     assert [rows for rows, _ in recipe.shapes] == [3, 1 if cause == "dropout" else 3]
 
 
 def test_only_a_task_that_computes_probes_the_model(tmp_path, monkeypatch):
     probed = []
-    monkeypatch.setattr("fedtrain.recipes.sft.recipe.find_head", probed.append)
+    monkeypatch.setattr("fedtrain.recipes.sft.objective.find_head", probed.append)
     site = Site(tmp_path, monkeypatch)
     site.begin(SYSTEM)
     assert probed == []
@@ -138,7 +138,7 @@ def test_only_a_task_that_computes_probes_the_model(tmp_path, monkeypatch):
 
 
 def test_packed_rows_and_long_records_stay_as_they_are(tmp_path):
-    shared = a_recipe(tmp_path)._shared
+    shared = a_recipe(tmp_path).objective._shared
     (packed,) = pack_batch(pad_records(RECORDS), size=None, tokens=100)
     long = pad_records([a_record([*PREFIX, *[5] * 100], [2])] * 4)
     assert shared.join(packed) is packed
@@ -161,13 +161,13 @@ def test_the_prefix_ends_before_any_token_that_a_question_changes(template, expe
 
 
 def test_a_round_shares_the_prefix_and_gives_the_same_update(tmp_path, monkeypatch):
-    score, masks = SFT._score, []
+    score, masks = NextTokenObjective._score, []
 
-    def note(recipe, model, batch):
+    def note(objective, model, batch, *more):
         masks.append(batch["attention_mask"].ndim)
-        return score(recipe, model, batch)
+        return score(objective, model, batch, *more)
 
-    monkeypatch.setattr(SFT, "_score", note)
+    monkeypatch.setattr(NextTokenObjective, "_score", note)
     site = Site(tmp_path, monkeypatch)
     site.begin(SYSTEM)
     site.run(shared := site.task(steps=2, batchSize=4))

@@ -26,8 +26,8 @@ from fedtrain.recipes.training.groups import Grouping
 from fedtrain.recipes.training.packing import overwrite_prefix
 from fedtrain.recipes.training.private import PrivateLoop
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.recipes.classifier import LABELS, an_encoder, save_base
+from tests.support.recipes.parts import build_recipe, create_encoder
 
 pytestmark = pytest.mark.promise
 
@@ -77,18 +77,17 @@ def a_trainer(folder, family, kind, words=(), *, config=None, rank=2, bf16=False
         tokenizer.chat_template = "{% for m in messages %}{{ m.content }} w3 {% endfor %}"
         tokenizer.save_pretrained(folder)
     labels = [] if kind is SFT else [f"--labels={json.dumps(LABELS)}"]
-    args = parse_arguments(kind.name, [*labels, *words])
     rank = None if kind is FrozenTextClassification else rank
-    tuning = read_tuning(kind.name, {"maxLength": 32} | parameters, lora=rank is not None)
-    recipe = kind(folder, args, tuning, rank=rank, bf16=bf16)
+    parameters = {"maxLength": 32} | parameters
+    recipe = build_recipe(kind, folder, *labels, *words, rank=rank, bf16=bf16, **parameters)
     if kind is SFT:
         recipe.tokenizer = tokenizer
     for weight in recipe.model.parameters():
         if weight.requires_grad:  # half of a new adapter is zero, and the rest has no gradient
             torch.nn.init.normal_(weight, std=0.1)
-    size = args.micro_batch_size
+    size = recipe.settings.micro_batch_size
     trainer = PrivateLoop(ModelRunner(recipe, micro_batch_size=size, bf16=bf16), None).passes
-    trainer.rehearse(tuning)
+    trainer.rehearse(recipe.settings)
     recipe.model.train()
     return trainer
 
@@ -99,7 +98,7 @@ def make_records(trainer, lengths=(2, 5, 7, 7, 3, 6, 8, 11, 9, 15, 16, 31)):
         ids = [rng.choice([PAD, *range(4, 12)]) for _ in range(length)]  # texts may spell [PAD]
         labels = [rng.choice([IGNORED, 0, 1, 2]) for _ in ids[1:]] + [1]
         if isinstance(recipe, TextClassification):
-            labels = [0, 2, len(LABELS)] if recipe.args.multi_label else [rng.randrange(3)]
+            labels = [0, 2, len(LABELS)] if recipe.settings.multi_label else [rng.randrange(3)]
         records.append({"input_ids": ids, "labels": labels})
         if isinstance(recipe, FrozenTextClassification):
             records[-1]["features"] = np.array([rng.random() for _ in range(48)], np.float32)
@@ -318,9 +317,9 @@ def test_without_memory_for_a_shared_pass_each_record_gets_its_own(tmp_path, mon
 def test_frozen_features_have_the_same_bits_in_any_company(tmp_path, family):
     config = {"num_key_value_heads": 2} if family == "electra" else {}
     trainer = a_trainer(tmp_path, family, FrozenTextClassification, config=config)
-    extractor, records, sizes = trainer.recipe._extractor, make_records(trainer), []
+    extractor, records, sizes = trainer.recipe.extractor, make_records(trainer), []
     options = DataOptions(files=("a",), max_length=32, private=True, one_record_per_patient=True)
-    trainer.recipe.create_encoder(options)
+    create_encoder(trainer.recipe, options)
     embedding = trainer.recipe._base.get_input_embeddings()
     embedding.register_forward_pre_hook(lambda _, given: sizes.append(len(given[0])))
     together = extractor.extract_apart(records)
@@ -335,7 +334,7 @@ def test_a_frozen_encoder_remembers_no_record(tmp_path):
     words = ["--freeze-base"]
     trainer = a_trainer(tmp_path, "llama", FrozenTextClassification, words, config=config)
     longer, record = make_records(trainer, lengths=(90, 40))
-    extract = trainer.recipe._extractor.extract_apart
+    extract = trainer.recipe.extractor.extract_apart
     np.testing.assert_array_equal(extract([record])[0], extract([longer, record])[1])
 
 
@@ -343,7 +342,7 @@ SYSTEM = "--system-prompt=w5 w6 w7 w8 w9"
 
 
 def make_prompts(trainer, lengths=(8, 9, 13, 15, 19, 19, 20, 23, 31, 32)):
-    prefix = find_prefix(trainer.recipe.tokenizer, trainer.recipe.args.system_prompt)
+    prefix = find_prefix(trainer.recipe.tokenizer, trainer.recipe.settings.system_prompt)
     assert len(prefix) >= 3
     return [overwrite_prefix(record, prefix) for record in make_records(trainer, lengths)]
 

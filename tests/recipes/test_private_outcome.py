@@ -18,6 +18,8 @@ from fedtrain import launch
 from fedtrain.contract import Exit
 from fedtrain.errors import FedtrainError
 from fedtrain.privacy import budget, mechanism
+from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
+from fedtrain.recipes.token_classification.encoder import TagEncoder
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.supervisor import outcome
 from tests.support.privacy.hospital import BUDGET
@@ -204,7 +206,9 @@ def test_unusable_labels_and_long_texts_change_nothing(
     assert "warning: recipe.data.files: the tokenizer does not know" in log.read_text()
     assert "w5" in (log.parent / "tokens/training-records.txt").read_text()
     assert (log.parent / "labels.jsonl").exists()
-    site.patch.setattr(site.kind, "preview", fail_on_a_record)
+    site.patch.setattr(
+        TagEncoder if b"token" in header else LabeledTextEncoder, "preview", fail_on_a_record
+    )
     assert run(table) == without
 
 

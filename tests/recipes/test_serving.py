@@ -12,6 +12,7 @@ from fedoperator.api.recipe import Recipe
 from fedoperator.rounds.recipe_settings import RecipeSettings
 from fedtrain.cards.card_code import choose_code
 from fedtrain.cards.card_serving import describe_serving
+from fedtrain.cards.export_files import describe_export
 from fedtrain.contract import RECIPE_FILE, SERVING_FILE
 from fedtrain.errors import ContractError
 from fedtrain.files import model_config
@@ -22,6 +23,8 @@ from fedtrain.recipes.sft import recipe
 from fedtrain.recipes.sft.serving import create_serving_files
 from fedtrain.recipes.sft.template import ChatTemplate, write_plain_template
 from fedtrain.recipes.sft.thinking import apply_thinking, find_default_thinking
+from fedtrain.recipes.training.context import TaskContext
+from tests.support.recipes.parts import create_encoder
 from tests.support.recipes.serving import export_with_card, read_command, save_chat_model
 from tests.support.recipes.sft import Site
 from tests.support.recipes.templates import (
@@ -68,8 +71,8 @@ def list_served_prompts(tokenizer):
     return [tokenizer.apply_chat_template(c, add_generation_prompt=True).input_ids for c in chats]
 
 
-def an_export(folder, template, facts=None, **config):
-    files = {RECIPE_FILE: {}, "generation_config.json": {}, "config.json": config}
+def an_export(folder, template, facts=None, architecture="LlamaForCausalLM"):
+    files = {RECIPE_FILE: {}, "config.json": {"architectures": [architecture]}}
     for name, content in (files | {SERVING_FILE: facts}).items():
         (folder / name).write_text(json.dumps(content))
     if template:
@@ -137,8 +140,10 @@ def test_training_prediction_and_card_agree_on_thinking(site, name, thinking, fl
     wanted = base.apply_chat_template(chat[:1], enable_thinking=flag == "on", **options).input_ids
     assert wanted != base.apply_chat_template(chat[:1], **options).input_ids
 
-    settings = read_settings(out, argparse.Namespace(**NO_FLAGS))
-    encoder = load_recipe(out, settings, None, bf16=False).create_encoder(DataOptions(files=()))
+    exported = describe_export(out)
+    settings = read_settings(exported, argparse.Namespace(**NO_FLAGS))
+    loaded = load_recipe(exported, settings, None, bf16=False)
+    encoder = create_encoder(loaded, DataOptions(files=()))
     assert list_answers(encode(encoder, messages=chat))[0][0] == wanted
     with contextlib.chdir(out):
         exec(choose_code(out).replace("max_new_tokens=256", "max_new_tokens=1"), names := {})
@@ -167,7 +172,7 @@ def test_thinking_reaches_the_settings_of_an_export():
     arguments = Recipe(name="SFT", data={"files": ["a"]}, thinking="Disabled").build_arguments(
         None, lora=False
     )
-    assert RecipeSettings.select(arguments, {}).arguments == ["--thinking=Disabled"]
+    assert RecipeSettings.select("SFT", arguments, {}).arguments == ["--thinking=Disabled"]
 
 
 @pytest.mark.parametrize(
@@ -208,7 +213,7 @@ def test_the_card_says_what_its_commands_cannot_settle(tmp_path, name, note):
 )
 def test_only_a_model_that_ends_its_thought_gets_a_reasoning_parser(tmp_path, template, advice):
     tokenizer = a_chat_tokenizer(template)
-    files = create_serving_files(tokenizer, [tokenizer.eos_token_id])
+    files = create_serving_files(tokenizer, [tokenizer.eos_token_id], TaskContext())
     text = describe_serving(an_export(tmp_path, template, json.loads(files[SERVING_FILE])))
     assert advice in text if advice else "--reasoning-parser" not in text
 
@@ -224,4 +229,7 @@ def test_no_text_of_an_export_becomes_a_command(tmp_path):
 
 
 def test_an_encoder_decoder_model_gets_no_commands(tmp_path):
-    assert describe_serving(an_export(tmp_path, None, is_encoder_decoder=True)) is None
+    assert (
+        describe_serving(an_export(tmp_path, None, architecture="T5ForConditionalGeneration"))
+        is None
+    )

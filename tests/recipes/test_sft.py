@@ -21,7 +21,7 @@ from fedtrain.recipes.training.batches import RoundBatches, pad_records, split_b
 from fedtrain.recipes.training.evaluation import measure
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from tests.support.recipes.parts import build_recipe, read_settings
 from tests.support.recipes.sft import (
     RECORDS,
     Site,
@@ -154,8 +154,7 @@ def test_the_metrics_are_those_of_one_record_at_a_time(tmp_path: Path) -> None:
     loss = model(**pad_records(records)).loss.item()
     model.save_pretrained(tmp_path)
     a_tokenizer().save_pretrained(tmp_path)
-    args, tuning = parse_arguments("SFT", ["--files=*"]), read_tuning("SFT", {}, lora=False)
-    recipe = SFT(tmp_path, args, tuning, rank=None, bf16=False)
+    recipe = build_recipe(SFT, tmp_path)
     runner = ModelRunner(recipe, micro_batch_size=4)
     expected = {"loss": loss, "perplexity": np.exp(loss), "accuracy": 4 / 6, "samples": 6}
     assert measure(runner, records) == pytest.approx(expected, rel=1e-5)
@@ -204,7 +203,7 @@ def test_a_round_sees_every_record_before_it_repeats_one() -> None:
 )
 def test_a_parameter_that_cannot_work_is_refused_by_name(parameters: dict[str, Any]) -> None:
     with pytest.raises(ContractError, match=next(iter(parameters))) as caught:
-        read_tuning("SFT", parameters, lora=True)
+        read_settings("SFT", ["--lora"], parameters)
     assert caught.value.reason == "BadParameter"
 
 

@@ -147,7 +147,8 @@ def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None
     options = {"batchSize": 5, "gradientCheckpointing": lora, "packing": lora}
     one, two = site.task(**options), site.task(1, 2, fsdp=True, **options)
     site.run(one)
-    setup = "loop = script.OrdinaryLoop\nscript.OrdinaryLoop = lambda runner, **options: "
+    setup = "from fedtrain.recipes.training import tasks\nloop = tasks.OrdinaryLoop\n"
+    setup += "tasks.OrdinaryLoop = lambda runner, **options: "
     setup += "print(set(map(type, runner.recipe.model.parameters()))) or loop(runner)"
     log = run_ranks(site, two, "--micro-batch-size=1", setup=setup)
     assert "{<class 'torch.distributed.tensor.DTensor'>}" in log

@@ -21,9 +21,9 @@ from fedtrain.recipes.data import DataOptions, prepare
 from fedtrain.recipes.sft import recipe, stop_tokens
 from fedtrain.recipes.training.evaluation import measure
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, ORDINARY, PATIENTS, watch_steps
+from tests.support.recipes.parts import build_recipe, create_encoder
 from tests.support.recipes.sft import SIZES, Site, limit_memory
 from tests.support.recipes.templates import CHATML, a_chat, a_chat_tokenizer, read_template
 
@@ -65,14 +65,12 @@ def save_base(site, *, stops=(EOS,), untrained=(), tied=False, template=CHATML, 
 
 
 def load(site, rank=2, **parameters):
-    tuning = read_tuning("SFT", parameters, lora=rank is not None)
-    args = parse_arguments("SFT", ["--files=*"])
-    return recipe.SFT(site.base, args, tuning, rank=rank, bf16=False)
+    return build_recipe(recipe.SFT, site.base, rank=rank, **parameters)
 
 
 def read(site, loaded, **options):
     options = DataOptions(files=("train.jsonl",), **options)
-    return prepare(site.data, options, loaded.create_encoder(options), site.data / ".c")[0]
+    return prepare(site.data, options, create_encoder(loaded, options), site.data / ".c")[0]
 
 
 def train(site, *words):

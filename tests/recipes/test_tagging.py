@@ -19,9 +19,9 @@ from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.recipes.token_classification.tags import name_classes
 from fedtrain.recipes.training import evaluation
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, PATIENTS, run_on_two_ranks, watch_steps
+from tests.support.recipes.parts import build_recipe, create_encoder
 from tests.support.recipes.sft import Site
 from tests.support.recipes.tagging import (
     LABELS,
@@ -39,13 +39,13 @@ LABELS_OPTION = f"--labels={json.dumps(LABELS)}"
 
 def load(folder, notes, **parameters):
     """The recipe for the model in `folder`/base, its records, and the lines of its log."""
-    args = parse_arguments("TokenClassification", ["--files=*", LABELS_OPTION])
-    tuning = read_tuning("TokenClassification", parameters, lora=False)
-    recipe = TokenClassification(folder / "base", args, tuning, rank=None, bf16=False)
+    recipe = build_recipe(TokenClassification, folder / "base", LABELS_OPTION, **parameters)
     write_notes(folder / "notes.jsonl", notes)
-    options = DataOptions(files=("notes.jsonl",), max_length=recipe.limit_length(tuning.max_length))
+    options = DataOptions(
+        files=("notes.jsonl",), max_length=recipe.limit_length(recipe.settings.max_length)
+    )
     log = []
-    encoder = recipe.create_encoder(options)
+    encoder = create_encoder(recipe, options)
     records, _ = prepare(folder, options, encoder, folder / "cache", log=log.append)
     return recipe, records, log
 
@@ -113,7 +113,7 @@ def test_the_owner_sees_the_entities_of_the_first_record(tmp_path):
         "tags": "O B-disease I-disease B-drug",
     }
     recipe, records, _ = load(tmp_path, [note])
-    _, line = recipe.preview(records[0])
+    _, line = create_encoder(recipe, DataOptions(files=())).preview(records[0])
     assert line == "has [[acute gastritis|disease]] [[heparin|drug]]"
 
 

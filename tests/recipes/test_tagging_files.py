@@ -14,9 +14,8 @@ from fedoperator.sites.records.trial.findings import describe_records
 from fedtrain.contract.record_counts import find_facts
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions, prepare_splits
-from fedtrain.recipes.token_classification.encoder import TagEncoder
-from fedtrain.recipes.token_classification.tags import Kinds
 from fedtrain.recipes.token_classification.windows import WordClass
+from tests.support.recipes.parts import a_tag_encoder
 from tests.support.recipes.records import get_tokenizer
 
 CLASSES = [WordClass(None), *(WordClass(kind, begins) for kind in (0, 1) for begins in (1, 0))]
@@ -34,7 +33,7 @@ def load(tmp_path):
         if content is not None:
             (tmp_path / name).write_bytes(content.encode() if isinstance(content, str) else content)
         options = DataOptions(**{"files": (name,)} | options)
-        encoder = TagEncoder(get_tokenizer(), options, Kinds(labels, label_map or {}), CLASSES)
+        encoder = a_tag_encoder(get_tokenizer(), options, labels, label_map, CLASSES)
         load.log = []
         splits = prepare_splits(tmp_path, options, encoder, tmp_path / ".c", log=load.log.append)
         load.people = splits[0].records.list_patients().tolist()

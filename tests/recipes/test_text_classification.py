@@ -19,7 +19,6 @@ from fedtrain.privacy.accounting import CLIP
 from fedtrain.recipes.text_classification.features import FeatureExtractor
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from fedtrain.sealing.fixed_point import find_unsealable
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, PATIENTS, run_on_two_ranks, watch_steps
@@ -30,6 +29,7 @@ from tests.support.recipes.classifier import (
     make_rows,
     save_base,
 )
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import distance
 from tests.support.tiers import for_release
 
@@ -45,11 +45,9 @@ def site(tmp_path, monkeypatch):
 
 def load(folder, model, *words, labels=LABELS, rank=None, bf16=False):
     save_base(folder, model)
-    name = TextClassification.name
-    args = parse_arguments(name, ["--files=*", f"--labels={json.dumps(labels)}", *words])
-    tuning = read_tuning(name, {}, lora=rank is not None)
-    recipe = TextClassification(folder, args, tuning, rank=rank, bf16=bf16)
-    recipe.inspect_model()
+    words = f"--labels={json.dumps(labels)}", *words
+    recipe = build_recipe(TextClassification, folder, *words, rank=rank, bf16=bf16)
+    recipe.objective.inspect_model()
     return recipe
 
 
@@ -68,8 +66,8 @@ def test_the_loss_of_a_batch_is_that_of_transformers_on_each_text(tmp_path, kind
         expected += loss * (3 if multi_label else 1)
     assert max(len(record["input_ids"]) for record in records) == limit
     batch = pad_records([*records, {"input_ids": [5, 6], "labels": [-100, -100]}])
-    assert recipe.count_targets(batch).sum() == 8
-    assert recipe.compute_losses(recipe.model, batch).sum().item() == pytest.approx(
+    assert recipe.objective.count_targets(batch).sum() == 8
+    assert recipe.objective.compute_losses(recipe.model, batch).sum().item() == pytest.approx(
         expected, rel=1e-4
     )
 

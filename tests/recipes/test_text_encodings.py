@@ -9,9 +9,8 @@ from fedtrain.errors import ContractError, DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import UNDECODED, guess_encoding
-from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import Location
-from fedtrain.recipes.token_classification.conll import open_conll
+from tests.support.recipes.parts import Options, a_reader
 
 CHINESE = "患者因胃炎入院，给予抑酸护理后好转。"
 JAPANESE = "患者は胃炎のため入院し、治療の後に症状が改善しました。"
@@ -51,12 +50,10 @@ def read(tmp_path):
         (tmp_path / name).write_bytes(content)
         columns = Columns({"text": "主诉"} if name == "chinese.csv" else {}, [(("text",), ())])
         read.notes = []
-        if name.endswith(".conll"):
-            options = DataOptions(files=(), private=private, one_record_per_patient=True, **given)
-            place = tmp_path / name, columns, Location(name)
-            records = open_conll(*place, read.notes, "O".__eq__, options)
-        else:
-            records = read_file(tmp_path, name, columns, read.notes, private=private, **given)
+        options = Options(files=(), private=private, one_record_per_patient=True, **given)
+        reader = a_reader("TokenClassification", options, labels=["flu"])
+        read_file = reader.read_file if name.endswith(".conll") else reader.files.read
+        records = read_file(tmp_path / name, columns, Location(name), read.notes)
         values = [record.values if isinstance(record.values, dict) else {} for record in records]
         texts = ["".join(one.get("text") or one.get("tokens") or "\ud800") for one in values]
         return [None if UNDECODED.search(text) else text for text in texts]
@@ -101,7 +98,7 @@ def test_a_budget_or_a_started_training_gets_a_warning_instead(read, given):
     assert any("warning" in note and "gb18030" in note for note in read.notes)
 
 
-@pytest.mark.parametrize("given", [{"private": True}, {"began_before_0_4": True}])
+@pytest.mark.parametrize("given", [{"private": True}, {"reading": 1}])
 def test_a_header_in_another_encoding_is_not_called_missing(read, given):
     with pytest.raises(DataError, match=r"recipe.data.encoding to gb18030"):
         read("chinese.csv", FILES["chinese.csv"].encode("gb18030"), **given)

@@ -10,13 +10,15 @@ from fedtrain.contract import BASE_ENV
 from fedtrain.errors import ContractError
 from fedtrain.hf import merge
 from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.sft.settings import SFTSettings
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.token_classification.recipe import TokenClassification
+from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.lora import add_lora
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
 from tests.support.models.adapters import Training
 from tests.support.models.checkpoints import texts_of
 from tests.support.models.language_model import TOKENS, moved
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import SIZES, a_tokenizer
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore::UserWarning")]
@@ -35,9 +37,8 @@ def load(folder, recipe, kind, layers, **parameters):
     a_deep_model(kind).save_pretrained(folder)
     a_tokenizer().save_pretrained(folder)
     labels = [] if recipe is SFT else ['--labels=["a","b"]']
-    args = parse_arguments(recipe.name, ["--lora", f"--lora-layers={layers}", *labels])
-    tuning = read_tuning(recipe.name, parameters, lora=True)
-    return recipe(folder, args, tuning, rank=2, bf16=False).model
+    words = f"--lora-layers={layers}", *labels
+    return build_recipe(recipe, folder, *words, rank=2, **parameters).model
 
 
 def name_layer(module):
@@ -81,16 +82,16 @@ def test_only_the_top_layers_learn(tmp_path, recipe, kind, expected, checkpointi
 
 @pytest.mark.parametrize("expected", [{"decoder 1"}, {"decoder 1", "decoder 0", "encoder 3"}])
 def test_an_encoder_counts_as_below_its_decoder(expected):
-    tuning = read_tuning("SFT", {}, lora=True)
-    model = add_lora(a_deep_model("t5"), tuning, 2, "SEQ_2_SEQ_LM", layers=len(expected))
+    settings = SFTSettings.create(lora_layers=len(expected))
+    model = add_lora(a_deep_model("t5"), settings, TaskContext(), 2, "SEQ_2_SEQ_LM")
     assert {name_layer(name) for name in model.state_dict() if "lora_" in name} == expected
     assert list_reached(model) == expected
 
 
 def test_a_trained_stop_token_does_not_reach_the_layers_below():
-    model, tuning = a_deep_model(tie_word_embeddings=True), read_tuning("SFT", {}, lora=True)
+    model, settings = a_deep_model(tie_word_embeddings=True), SFTSettings.create(lora_layers=1)
     rows = {"model.embed_tokens": [2]}
-    model = add_lora(model, tuning, 2, "CAUSAL_LM", layers=1, trainable_token_indices=rows)
+    model = add_lora(model, settings, TaskContext(), 2, "CAUSAL_LM", trainable_token_indices=rows)
     assert list_reached(model) == {"3"}
 
 

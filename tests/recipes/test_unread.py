@@ -9,8 +9,8 @@ import pytest
 from fedtrain.errors import DataError
 from fedtrain.recipes import data
 from fedtrain.recipes.data import DataOptions
-from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.splitting.readers import GenerationReader
+from fedtrain.recipes.splitting.discovery import open_generator
+from tests.support.recipes.parts import Options, an_sft_encoder
 from tests.support.recipes.templates import a_chat, a_chat_tokenizer, read_template
 
 TOKENIZER = a_chat_tokenizer(read_template("qwen3"))
@@ -55,10 +55,10 @@ class Reading:
     def __init__(self, folder, *records, name="a.jsonl", **options):
         if name.endswith(".jsonl"):
             (folder / name).write_text("".join(json.dumps(one) + "\n" for one in records))
-        given = DataOptions(files=(name,), max_length=4000, **options)
+        given = Options(files=(name,), max_length=4000, **options)
         logged, told = [], []
         ways = {"log": logged.append, "tell_owner": told.append}
-        encoder = ExampleEncoder(TOKENIZER, given)
+        encoder = an_sft_encoder(TOKENIZER, given)
         split, _ = data.prepare_splits(folder, given, encoder, folder / ".c", **ways)
         self.texts = [TOKENIZER.decode(record["input_ids"]) for record in split.records]
         self.log, self.told = "\n".join(logged), "\n".join(told)
@@ -103,7 +103,7 @@ def test_an_unknown_key_at_any_level_is_learned_or_named_to_the_owner(tmp_path, 
         else:
             assert 'the key "secret", which is ignored' in read.told, level
             assert "warning: a.jsonl, line 1: the record has keys or columns" in read.log
-            reader = GenerationReader(DataOptions(files=()))
+            reader = open_generator(DataOptions(files=()))
             (record,) = reader.list_records(tmp_path / "a.jsonl", [])
             assert 'the key "secret"' in reader.try_read(record).remarks[0]
 
@@ -136,7 +136,7 @@ def test_a_known_key_is_named_where_it_is_not_read(tmp_path, at, more, key):
 
 def test_init_leaves_room_for_a_call_that_is_not_the_last_answer(tmp_path):
     (tmp_path / "a.jsonl").write_text(json.dumps(FORMATS["OpenAI"]))
-    reader = GenerationReader(DataOptions(files=()))
+    reader = open_generator(DataOptions(files=()))
     (record,) = reader.list_records(tmp_path / "a.jsonl", [])
     assert "VALUE" in reader.try_read(record).answer
 

@@ -5,8 +5,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.record_types import WholeRow
+from tests.support.recipes.parts import read_file
 
 
 def read(path):

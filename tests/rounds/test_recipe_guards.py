@@ -20,7 +20,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.check.stand_in import StandIn
 from fedoperator.sites.agent.runner.workloads import build_pod_workload, build_process_workload
 from fedtrain.contract import Role
-from fedtrain.recipes.training.settings import parse_arguments
+from tests.support.recipes.parts import read_settings
 from tests.support.releases import RELEASES, unpack_release
 from tests.support.rounds.simulator import a_training
 
@@ -85,7 +85,7 @@ def test_a_released_tagger_waits_with_the_cause_if_it_may_count_sentences(tmp_pa
     args = a_workload().trainer.args
     assert build_pod_workload(offer, SiteSettings(), "site", Security()).trainer.args == args
     assert offer.trainer.args == a_workload(Role.INIT).trainer.args, "the consent still covers it"
-    assert parse_arguments("TokenClassification", args).column == []
+    assert read_settings("TokenClassification", args).columns == []
 
     env = os.environ | {"PYTHONPATH": unpack_release(RELEASES[4], tmp_path / "old")}
     said = subprocess.check_output([sys.executable, "-c", PARSE, *args], env=env, timeout=60)

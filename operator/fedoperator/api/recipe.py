@@ -8,7 +8,7 @@ says which settings are arguments. A site's consent covers those by value.
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import Field, create_model
 from pydantic.alias_generators import to_snake
 
 from fedoperator.api import recipe_labels
@@ -19,6 +19,7 @@ from fedtrain.contract import (
     RECIPE_OPTIONS,
     RECIPES,
     RecipeInfo,
+    RecipeOption,
     merge_label_maps,
     name_field,
     normalize_label,
@@ -224,10 +225,6 @@ class Recipe(Model):
     system_prompt: Annotated[str, Field(max_length=4000, **PLAIN_TEXT)] | None = None
     """System message for conversations that have none of their own."""
 
-    thinking: Literal["Enabled", "Disabled"] | None = None
-    """Sets the chat template's `enable_thinking`, and is refused if the template ignores that. The
-    model card has the matching flags for servers. Default: what the template does by itself."""
-
     steps: Annotated[int, Field(ge=1, le=10_000_000, title="number of steps")] | None = None
     """Optimizer steps of each participant in each round. Default: one epoch."""
 
@@ -368,8 +365,11 @@ class Recipe(Model):
 
     def describe_options(self) -> list[str]:
         """The settings beside the parameters that a reader of the scores needs, if they are set."""
-        names = ("loraLayers", "maxNewTokens", "maxTestRecords", "shortenPrompts", "thinking")
-        return [f"{name} {value}" for name in names if (value := getattr(self, _ATTRIBUTES[name]))]
+        described = []
+        for name, option in sorted(RECIPE_OPTIONS.items()):
+            if option.is_reported and option.write(value := getattr(self, _ATTRIBUTES[name])):
+                described.append(f"{name} {value}")
+        return described
 
     def check_labels(self, overrides: Sequence[RecipeOverride | None]) -> Iterator[tuple[str, str]]:
         """(field of the spec, message) for each problem with the labels that CEL cannot find."""
@@ -390,3 +390,28 @@ class Recipe(Model):
             too_large = recipe_labels.check_size(labels, merge_label_maps(shared, own))
             for message in (*recipe_labels.check_label_map(own, targets), *too_large):
                 yield f"participants[{index}].recipe.labelMap", message
+
+
+def _declare_field(option: RecipeOption) -> tuple[Any, Any]:
+    """The type and the default of the field for an option that describes itself."""
+    lowest, highest = option.bounds
+    types: dict[str, Any] = {
+        "flag": bool,
+        "text": Literal[option.choices] if option.choices else Text,
+        "count": Annotated[int, Field(ge=lowest, le=highest)],
+        "number": Annotated[float, Field(ge=lowest, le=highest)],
+    }
+    return types[option.kind] | None, Field(None, description=option.description)
+
+
+if not TYPE_CHECKING:  # The operator's code reads these fields only through the table.
+    Recipe = create_model(
+        "Recipe",
+        __base__=Recipe,
+        __doc__=Recipe.__doc__,
+        **{
+            _ATTRIBUTES[name]: _declare_field(option)
+            for name, option in RECIPE_OPTIONS.items()
+            if option.description
+        },
+    )

@@ -13,10 +13,10 @@ from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.trainer import TrainerFields
 from fedtrain.contract import EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES, RecipeInfo
 
-_LAUNCHERS: dict[tuple[str, ...], RecipeInfo] = {
-    (program, "-m", info.module): info
+_LAUNCHERS: dict[tuple[str, ...], str] = {
+    (program, "-m", info.module): name
     for program in ("torchrun", "python", "python3")
-    for info in RECIPES.values()
+    for name, info in RECIPES.items()
 }
 _ONE_RECORD = "--one-record-per-patient"
 _OPTIONS = ("--files", "--test-files", "--hold-out", "--column")
@@ -42,7 +42,7 @@ class RecipeCommand:
         # Kubernetes expands $(NAME) in a word, and the coordinator chooses the variables.
         if launcher not in _LAUNCHERS or any("$(" in word for word in words):
             return None
-        own = _LAUNCHERS[launcher].options.values()
+        own = RECIPES[_LAUNCHERS[launcher]].options.values()
         flags = (*_FLAGS, *(option.name for option in own if option.kind == "flag"))
         names = (*_OPTIONS, *(option.name for option in own if option.kind != "flag"))
         options: list[tuple[str, str | None]] = []
@@ -65,8 +65,13 @@ class RecipeCommand:
         return command
 
     @property
-    def info(self) -> RecipeInfo:
+    def name(self) -> str:
+        """The recipe's name."""
         return _LAUNCHERS[self.launcher]
+
+    @property
+    def info(self) -> RecipeInfo:
+        return RECIPES[self.name]
 
     @property
     def arguments(self) -> list[str]:

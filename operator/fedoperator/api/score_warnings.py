@@ -1,4 +1,4 @@
-"""Warns about settings for the scores of SFT that are valid, but cannot take effect."""
+"""Warns about settings for the scores of generated text that are valid, but cannot take effect."""
 
 from collections.abc import Iterator
 
@@ -13,13 +13,13 @@ _HIGHEST = {"chrf": 100, "accuracy": 1, TOOL_CALL_METRIC: 1, **dict.fromkeys(ROU
 
 def find_warnings(spec: TrainingSpec) -> Iterator[str]:
     recipe, stop = spec.recipe, spec.stop
-    if recipe is None or recipe.name != "SFT":
+    if recipe is None or not recipe.info.generates:
         return
     evaluates = spec.evaluation or spec.only_evaluates or spec.personalization
     if recipe.max_new_tokens and not evaluates:
         yield "spec.recipe.maxNewTokens has no effect without spec.evaluation; add one"
     for field, metric in (("stop", stop.metric if stop else None), ("keep", spec.keep.metric)):
-        named = f"spec.{field}.metric is {metric}, which SFT"
+        named = f"spec.{field}.metric is {metric}, which {recipe.name}"
         if metric in _GENERATED and not recipe.max_new_tokens:
             yield f"{named} reports only if it generates answers; set spec.recipe.maxNewTokens"
         elif metric and metric not in _REPORTED:

@@ -32,12 +32,14 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
     recipe, trainer, strategy = spec.recipe, spec.trainer_for(party), spec.effective_strategy
     assert recipe is not None
     micro_batch = (party.recipe and party.recipe.micro_batch_size) or recipe.micro_batch_size
+    rows = recipe.info.rows_together  # The model's memory depends on sequences, not records.
+    micro_batch = micro_batch and micro_batch * rows
     rank = (party.adapter_rank or spec.adapters.rank or _DEFAULT_RANK) if spec.adapters else None
     return Setup(
-        has_head=recipe.name == "SFT",
+        has_head=recipe.info.predicts_tokens,
         trains=not spec.only_evaluates and party.name in spec.by_name,
         gpus=(trainer.nodes or 1) * processes_per_node(trainer),
-        batch=recipe.batch_size,
+        batch=recipe.batch_size * rows,
         micro_batch=None if recipe.packing else micro_batch,  # packed rows are always fitted
         max_length=recipe.max_length,
         rank=rank,

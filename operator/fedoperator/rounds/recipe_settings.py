@@ -11,12 +11,9 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
-from fedtrain.contract import DOCUMENT_ROLE
+from fedtrain.contract import DOCUMENT_ROLE, RECIPE_OPTIONS
 
-_OPTIONS = (
-    *("--column", "--label-map", "--encoding"),
-    *("--system-prompt", "--max-new-tokens", "--shorten-prompts", "--thinking"),
-)
+_OPTIONS = ("--column", *(one.name for one in RECIPE_OPTIONS.values() if one.is_exported))
 _PEOPLE = ("--column=patient=", f"--column={DOCUMENT_ROLE}=")
 _PARAMETERS = ("maxLength", "quantization")
 
@@ -24,17 +21,21 @@ _PARAMETERS = ("maxLength", "quantization")
 class RecipeSettings(StatusModel):
     """The recipe's arguments and parameters that decide what the model gets of a record."""
 
+    name: str | None = None
+    """The recipe, which versions before 0.6.0 did not store."""
+
     arguments: list[str] = Field(default_factory=list)
     parameters: dict[str, int | str] = Field(default_factory=dict)
 
     @classmethod
-    def select(cls, arguments: Iterable[str], parameters: Mapping[str, Any]) -> Self:
+    def select(cls, name: str, arguments: Iterable[str], parameters: Mapping[str, Any]) -> Self:
         """The settings of a task, whose `arguments` are each `--flag` or `--option=value`."""
         kept = (word for word in arguments if word.partition("=")[0] in _OPTIONS)
-        values = {name: parameters.get(name) for name in _PARAMETERS}
+        values = {key: parameters.get(key) for key in _PARAMETERS}
         return cls(
+            name=name,
             arguments=[word for word in kept if not word.startswith(_PEOPLE)],
-            parameters={name: one for name, one in values.items() if isinstance(one, int | str)},
+            parameters={key: one for key, one in values.items() if isinstance(one, int | str)},
         )
 
     @classmethod
@@ -50,10 +51,10 @@ class RecipeSettings(StatusModel):
             raise UsageError(f"{participant} is not a participant of {training.name}")
         parameters = spec.fine_tune_parameters if adapted else spec.script_parameters
         first, *others = (
-            cls.select(recipe.build_arguments(one.recipe, lora=False), parameters)
+            cls.select(recipe.name, recipe.build_arguments(one.recipe, lora=False), parameters)
             for one in spec.participants
             if participant in (None, one.name)
         )
         if all(other == first for other in others):
             return first
-        return cls.select(recipe.build_arguments(None, lora=False), parameters)
+        return cls.select(recipe.name, recipe.build_arguments(None, lora=False), parameters)

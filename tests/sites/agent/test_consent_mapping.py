@@ -22,7 +22,7 @@ from fedoperator.sites.records.consent.coverage import build_request
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 from fedoperator.sites.records.trial import findings
 from fedtrain.contract import RECIPES
-from fedtrain.recipes.training.settings import parse_arguments
+from tests.support.recipes.parts import read_settings
 from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import NOW, an_offer
@@ -86,8 +86,8 @@ def test_the_recipe_reads_the_owners_columns_and_labels(consents, run, trial_sec
     decision = consents.check(offer, NOW)
     assert not [*why_no_consent(decision), *why_not_ready(decision)]
     words = run(replace(offer, trial_seconds=trial_seconds), decision.consent.spec.give)
-    read = parse_arguments(CLASSIFIER, words)
-    assert sorted(read.column) == sorted((columns | {"text": "Befund"}).items())
+    read = read_settings(CLASSIFIER, words)
+    assert sorted(read.columns) == sorted((columns | {"text": "Befund"}).items())
     own = {"Kardio": "cardiology", "Haut": "skin", "$(HOME) $$": "skin"}
     assert read.label_map == {"heart": "cardiology", **own}
     assert "$" not in "".join(words)
@@ -109,8 +109,8 @@ def test_own_columns_replace_those_of_their_role_or_of_another_shape(consents, o
     columns = {"prompt": "q", "completion": "a", "context": ["c"], "patient": "id"}
     consents.check(offer := a_recipe("SFT", data={"columns": columns}), NOW)
     assert consent(consents, *(f"--column={one}" for one in own)) == 0
-    read = parse_arguments("SFT", run_as_process(offer, consents.read(NAME).spec.give))
-    assert ["=".join(pair) for pair in read.column] == expected
+    read = read_settings("SFT", run_as_process(offer, consents.read(NAME).spec.give))
+    assert ["=".join(pair) for pair in read.columns] == expected
 
 
 def test_the_mapping_outlasts_a_changed_request_and_grows_until_it_is_reset(consents) -> None:
@@ -219,7 +219,7 @@ def test_the_owners_encoding_replaces_the_trainings_until_it_is_reset(consents, 
         assert consent(consents, *flags) == 0
         decision = consents.check(offer, NOW)
         assert not [*why_no_consent(decision), *why_not_ready(decision)]
-        assert parse_arguments(CLASSIFIER, run(offer, decision.consent.spec.give)).encoding == used
+        assert read_settings(CLASSIFIER, run(offer, decision.consent.spec.give)).encoding == used
         assert f"Encoding {used}" in show_request(consents, offer)
 
 
@@ -264,7 +264,7 @@ def test_the_audit_log_has_the_mapping_and_the_command_that_ran(consents) -> Non
     row = formats.build_row({"number": 2, "time": NOW.isoformat(), **changed})
     assert "mapping text=Befund; 2 words to labels" in row[-1]
     words = audit_recorder.describe_task(a_recipe(), consents.read(NAME))["command"]
-    assert parse_arguments(CLASSIFIER, words[3:]).label_map == changed["give"]["labelMap"]
+    assert read_settings(CLASSIFIER, words[3:]).label_map == changed["give"]["labelMap"]
 
 
 @pytest.mark.parametrize("name", RECIPES)

@@ -30,7 +30,7 @@ from fedoperator.sites.records.audit import decisions, formats
 from fedoperator.sites.records.consent import earlier, prompt, specs, yaml_file
 from fedoperator.sites.records.consent.recipe_command import NOT_A_RECIPE, RecipeCommand
 from fedtrain.contract import HUB_ENV
-from fedtrain.recipes.training.settings import parse_arguments
+from tests.support.recipes.parts import read_settings
 from tests.support.sites.blocker_lines import why_no_consent, why_not_ready
 from tests.support.sites.consent_answers import NAME, answers
 from tests.support.sites.offers import BASE, NOW, an_offer
@@ -71,8 +71,8 @@ def consent(consents: FileConsentStore, *flags: str) -> int:
 
 def read_as_recipe(words: list[str]) -> tuple[str | None, bool]:
     """The person's column and the statement, as the recipe's own parser reads them."""
-    parsed = parse_arguments("SFT", words[words.index(MODULE) + 1 :])
-    return dict(parsed.column).get("patient"), parsed.one_record_per_patient
+    parsed = read_settings("SFT", words[words.index(MODULE) + 1 :])
+    return dict(parsed.columns).get("patient"), parsed.one_record_per_patient
 
 
 def run_as_process(offer: Offer, give: SiteSettings) -> list[str]:

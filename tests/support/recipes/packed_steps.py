@@ -14,7 +14,7 @@ from fedtrain.recipes.training import attention
 from fedtrain.recipes.training.batches import RoundBatches
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import parse_arguments, read_tuning
+from tests.support.recipes.parts import build_recipe
 
 LENGTHS = (31, 19, 12, 7, 3, 2)
 WINDOW = 5
@@ -29,9 +29,11 @@ def make_records():
 
 def take_step(folder, *, bf16, lora=True, fsdp=False, size=None):
     """The gradient of a step, and the set of ways in which it computed attention."""
-    tuning = read_tuning("SFT", {"maxLength": 128, "fsdp": fsdp}, lora=lora)
     torch.manual_seed(0)
-    recipe = SFT(folder, parse_arguments("SFT", []), tuning, rank=4 if lora else None, bf16=bf16)
+    recipe = build_recipe(
+        SFT, folder, rank=4 if lora else None, bf16=bf16, maxLength=128, fsdp=fsdp
+    )
+    tuning = recipe.settings
     runner = ModelRunner(recipe, bf16=bf16, micro_batch_size=size, fsdp=fsdp)
     loop, records, gradients = OrdinaryLoop(runner), make_records(), []
     runner.fit_training(records, tuning, has_moments=False)

@@ -8,7 +8,7 @@ from fedtrain import export
 from fedtrain.cards import recipe_file
 from fedtrain.contract import TASK_ENV
 from fedtrain.recipes.prediction import program
-from fedtrain.recipes.prediction.predictors import Predictor
+from fedtrain.recipes.prediction.predictor import Predictor
 from fedtrain.recipes.training import script
 
 
@@ -27,7 +27,9 @@ def publish(site, *words):
         site.begin(*words)
     model, site.out = site.exchange.root / site.exchange.model.path, site.base.with_name("export")
     export.export(model, site.out, base=str(site.base))
-    settings = RecipeSettings.select(site.words, {"maxLength": 1024})
+    settings = RecipeSettings.select(
+        site.kind.reader_class.settings_class.recipe, site.words, {"maxLength": 1024}
+    )
     recipe_file.write_settings(model, site.out, settings.to_dict())
 
 

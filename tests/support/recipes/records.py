@@ -7,8 +7,7 @@ import tokenizers
 import transformers
 
 from fedtrain.recipes import data
-from fedtrain.recipes.data import DataOptions
-from fedtrain.recipes.sft.encoder import ExampleEncoder
+from tests.support.recipes.parts import Options, an_sft_encoder
 
 
 def make_tokenizer():
@@ -26,7 +25,7 @@ get_tokenizer = functools.cache(make_tokenizer)
 
 def prepare(folder, options, tokenizer, cache, system_prompt=None, **more):
     """Read files as the SFT recipe does."""
-    encoder = ExampleEncoder(tokenizer, options, system_prompt)
+    encoder = an_sft_encoder(tokenizer, options, system_prompt=system_prompt)
     return data.prepare(folder, options, encoder, cache, **more)
 
 
@@ -35,7 +34,7 @@ def load(folder: Path, name: str, content: str | bytes | None = None, **options)
         (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
     prompt = options.pop("system_prompt", None)
     return prepare(
-        folder, DataOptions(files=(name,), **options), get_tokenizer(), folder / ".c", prompt
+        folder, Options(files=(name,), **options), get_tokenizer(), folder / ".c", prompt
     )
 
 

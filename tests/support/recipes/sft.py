@@ -17,6 +17,7 @@ from fedtrain.files.tensorfile import TensorFile
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.sft import recipe
+from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training import script
 from tests.support.participant.exchange import Exchange, Federation
 from tests.support.recipes.records import prepare
@@ -116,18 +117,18 @@ def limit_memory(patch: pytest.MonkeyPatch, is_too_much: Callable[[torch.Tensor]
     def warn(values: torch.Tensor) -> None:
         os.write(2, f"[W] little memory is left after {values.numel()} values\n".encode())
 
-    score = recipe.SFT._score
+    score = NextTokenObjective._score
 
-    def compute(sft: recipe.SFT, model: Any, batch: Any) -> Any:
+    def compute(objective: NextTokenObjective, model: Any, batch: Any, *more: Any) -> Any:
         warn(ids := batch["input_ids"])
         if is_too_much(ids):
             raise torch.OutOfMemoryError(f"Tried to allocate {ids.numel()} MiB")
-        losses, wrong = score(sft, model, batch)
+        losses, wrong = score(objective, model, batch, *more)
         if losses.requires_grad:
             losses.register_hook(warn)  # type: ignore[no-untyped-call]
         return losses, wrong
 
-    patch.setattr(recipe.SFT, "_score", compute)
+    patch.setattr(NextTokenObjective, "_score", compute)
 
 
 def distance(one: np.ndarray, other: np.ndarray) -> float:

@@ -2,25 +2,16 @@
 
 At a site the export's files come from the coordinator, so they only select among fixed lines, and
 none of their text becomes code. The system prompt becomes a string literal. To add a kind of model,
-add a case to `choose_code`.
+add a `ModelKind` and its case here.
 """
 
-import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from fedtrain.cards.export_files import (
-    as_dict,
-    list_arguments,
-    read_object,
-    read_template,
-    read_thinking,
-)
-from fedtrain.contract import HEAD_CONFIG_FILE, RECIPE_FILE, RECIPES, choose_answer_length
+from fedtrain.cards.export_files import Export, ModelKind, as_dict, describe_export
 
 _FOLDER = 'folder = "."  # the folder of this card'
-_LENGTH_OPTION = re.compile("--max-new-tokens=([0-9]{1,9})")
 _STRATEGIES = ("simple", "first", "average", "max")
 _TENSOR_FILES = ("model.safetensors", "adapter_model.safetensors")
 
@@ -30,20 +21,20 @@ from safetensors.numpy import load_file
 {folder}
 tensors = load_file(f"{{folder}}/{file}")"""
 
-_SENTENCES = f"""\
+_SENTENCES = """\
 from sentence_transformers import SentenceTransformer
 
-{_FOLDER}
+{folder}
 model = SentenceTransformer(folder)
 print(model.encode(["Your text"]))"""
 
-_FROZEN = f"""\
+_FROZEN = """\
 import json
 from pathlib import Path
 
 from sentence_transformers import SentenceTransformer
 
-{_FOLDER}
+{folder}
 model = SentenceTransformer(folder)
 labels = json.loads(Path(folder, "labels.json").read_text())
 """
@@ -94,59 +85,66 @@ bos = tokenizer.bos_token_id
 begun = inputs["input_ids"].new_tensor([[model.config.decoder_start_token_id, bos]])
 output = model.generate(**inputs, decoder_input_ids=begun, suppress_tokens=[bos])[0]
 print(tokenizer.decode(output, skip_special_tokens=True))"""
-_TEXT_TO_TEXT = tuple(f"{name}ForConditionalGeneration" for name in ("T5", "Bart", "Pegasus"))
-"""Models for speech and images have the same suffix, so their family counts too."""
 
 
-def choose_code(export: Path, system_prompt: str | None = None) -> str | None:
-    """The code that opens the export in the folder `export`, or None if it has no known files."""
-    adapter = read_object(export / "adapter_config.json")
-    config = read_object(export / ("base_config.json" if adapter else "config.json"))
-    names = config.get("architectures")
-    architecture = str(names[0]) if isinstance(names, list) and names else ""
-    task = adapter.get("task_type")
-    if (export / HEAD_CONFIG_FILE).exists():
-        return _HEAD_ONLY
-    if (export / "modules.json").exists() and (export / "labels.json").exists():
-        is_multi = config.get("problem_type") == "multi_label_classification"
-        return _FROZEN + (_FROZEN_SEVERAL if is_multi else _FROZEN_ONE)
-    if (export / "modules.json").exists():
-        return _SENTENCES
-    if not (architecture or task == "CAUSAL_LM"):
-        files = (name for name in _TENSOR_FILES if (export / name).exists())
-        return next((_TENSORS.format(folder=_FOLDER, file=name) for name in files), None)
-    is_multimodal = "text_config" in config and architecture.endswith("ForConditionalGeneration")
-    writes_text = task == "CAUSAL_LM" or (is_multimodal and (export / RECIPE_FILE).exists())
-    if writes_text or architecture.endswith(("ForCausalLM", "LMHeadModel")):
-        auto = "AutoModelForImageTextToText" if is_multimodal else "AutoModelForCausalLM"
-        length = _find_length(export)
-        use = [
-            _decode_greedily(export, length, is_adapter=bool(adapter)),
-            *_build_prompt(export, system_prompt),
-            *_continue_prompt(length, config),
-        ]
-        config = {}  # A language model needs no other config than that of its base model.
-    elif architecture.endswith(_TEXT_TO_TEXT):
-        length = _fit_into_decoder(_find_length(export), config)
-        auto, config = "AutoModelForSeq2SeqLM", {}
-        use = [
-            _decode_greedily(export, length, is_adapter=bool(adapter), further=_START),
-            *_define_system(system_prompt),
-            _PROMPT.format(text=r'system + "\nYour text"' if system_prompt else '"Your text"'),
-            _ANSWER_AFTER_BOS if architecture.startswith("Bart") else _ANSWER,
-        ]
-    elif architecture.endswith("ForSequenceClassification"):
-        auto, use = "AutoModelForSequenceClassification", _classify(config)
-    elif architecture.endswith("ForTokenClassification"):
-        auto, use = "AutoModelForTokenClassification", _tag(config)
-    else:
-        auto, use = None, []
-    if use and any(word.startswith("--column=context=") for word in list_arguments(export)):
+def choose_code(
+    folder: Path, system_prompt: str | None = None, *, opened_at: Path | None = None
+) -> str | None:
+    """The code that opens the export in `folder`, or None if it has no known files.
+
+    Args:
+        opened_at: Where the code finds the export; by default, in the working directory.
+    """
+    export = describe_export(folder)
+    place = _FOLDER if opened_at is None else f"folder = {str(opened_at)!r}"
+    match export.kind:
+        case ModelKind.HEAD:
+            return _HEAD_ONLY
+        case ModelKind.FROZEN_CLASSIFIER:
+            use_head = _FROZEN_SEVERAL if export.is_multi_label else _FROZEN_ONE
+            return _FROZEN.format(folder=place) + use_head
+        case ModelKind.SENTENCES:
+            return _SENTENCES.format(folder=place)
+        case ModelKind.TENSORS:
+            files = filter(export.has, _TENSOR_FILES)
+            return next((_TENSORS.format(folder=place, file=name) for name in files), None)
+    auto, use = _choose_use(export, system_prompt)
+    if use and any(word.startswith("--column=context=") for word in export.arguments):
         use.insert(0, "# In training, the context followed the text after an empty line.")
-    has_tokenizer = (export / "tokenizer_config.json").exists()
-    imports = ["import peft", "import transformers"] if adapter else ["import transformers"]
-    load = _load_adapter(auto, config) if adapter else _load_model(auto)
-    return "\n".join([*imports, "", _FOLDER, *load, *(use if has_tokenizer else [])])
+    if not export.has("tokenizer_config.json"):
+        use = []
+    if not export.adapter:
+        return "\n".join(["import transformers", "", place, *_load_model(auto), *use])
+    # A language model needs no other config than that of its base model.
+    writes_text = export.kind in (ModelKind.CAUSAL, ModelKind.TEXT_TO_TEXT)
+    load = _load_adapter(auto, {} if writes_text else export.config)
+    return "\n".join(["import peft", "import transformers", "", place, *load, *use])
+
+
+def _choose_use(export: Export, system_prompt: str | None) -> tuple[str | None, list[str]]:
+    """The auto class of a model of Transformers, and the lines that use the loaded model."""
+    match export.kind:
+        case ModelKind.CAUSAL:
+            length = export.choose_answer_length()
+            auto = "AutoModelForImageTextToText" if export.is_multimodal else "AutoModelForCausalLM"
+            return auto, [
+                _decode_greedily(export, length),
+                *_build_prompt(export, system_prompt),
+                *_continue_prompt(length, export.config),
+            ]
+        case ModelKind.TEXT_TO_TEXT:
+            length = _fit_into_decoder(export.choose_answer_length(), export.config)
+            return "AutoModelForSeq2SeqLM", [
+                _decode_greedily(export, length, further=_START),
+                *_define_system(system_prompt),
+                _PROMPT.format(text=r'system + "\nYour text"' if system_prompt else '"Your text"'),
+                _ANSWER_AFTER_BOS if export.architecture.startswith("Bart") else _ANSWER,
+            ]
+        case ModelKind.CLASSIFIER:
+            return "AutoModelForSequenceClassification", _classify(export)
+        case ModelKind.TAGGER:
+            return "AutoModelForTokenClassification", _tag(export.config)
+    return None, []
 
 
 def _load_model(auto: str | None) -> list[str]:
@@ -169,22 +167,13 @@ def _name_class(auto: str | None) -> str:
     return f"transformers.{auto}" if auto else "getattr(transformers, config.architectures[0])"
 
 
-def _decode_greedily(export: Path, length: int, *, is_adapter: bool, further: str = "") -> str:
+def _decode_greedily(export: Export, length: int, *, further: str = "") -> str:
     saved = "model.generation_config"
-    if is_adapter and (export / "generation_config.json").exists():
+    if export.adapter and export.has("generation_config.json"):
         # It has the token that ends an answer, and PEFT does not load it.
         saved = "transformers.GenerationConfig.from_pretrained(folder)"
-    owner = "base" if is_adapter else "model"
+    owner = "base" if export.adapter else "model"
     return _GREEDY.format(saved=saved, owner=owner, length=length, further=further)
-
-
-def _find_length(export: Path) -> int:
-    """The most tokens that `fedtrain predict` would give an answer."""
-    option = next(filter(None, map(_LENGTH_OPTION.fullmatch, list_arguments(export))), None)
-    max_length = as_dict(read_object(export / RECIPE_FILE).get("parameters")).get("maxLength")
-    if type(max_length) is not int:
-        max_length = RECIPES["SFT"].settings["maxLength"]
-    return choose_answer_length(int(option[1]) if option else None, max_length)
 
 
 def _fit_into_decoder(length: int, config: Mapping[str, Any]) -> int:
@@ -207,21 +196,21 @@ def _define_system(prompt: str | None) -> list[str]:
     return ["system = " + repr(prompt).replace("`", r"\x60")] if prompt else []
 
 
-def _build_prompt(export: Path, system_prompt: str | None) -> list[str]:
-    if read_template(export):
+def _build_prompt(export: Export, system_prompt: str | None) -> list[str]:
+    if export.read_template():
         system = '{"role": "system", "content": system}, ' if system_prompt else ""
-        thinks = read_thinking(export)
+        thinks = export.thinking
         thinking = "" if thinks is None else f",\n    enable_thinking={thinks}"
         prompt = _CHAT.format(system=system, thinking=thinking)
     else:  # Without a template, the recipe ends each message with a line break.
-        text = r'"Your text\n"' if (export / RECIPE_FILE).exists() else '"Your text"'
+        text = '"Your text"' if export.stored is None else r'"Your text\n"'
         prompt = _PROMPT.format(text=r'system + "\nYour text\n"' if system_prompt else text)
     return [*_define_system(system_prompt), prompt]
 
 
-def _classify(config: Mapping[str, Any]) -> list[str]:
+def _classify(export: Export) -> list[str]:
     create = 'classify = transformers.pipeline("text-classification", model, tokenizer=folder)'
-    if config.get("problem_type") != "multi_label_classification":
+    if not export.is_multi_label:
         return [create, 'print(classify("Your text", truncation=True))']
     return [
         create,

@@ -5,8 +5,8 @@ As in `card_code`, the export's files only select among fixed lines, and supply 
 
 from pathlib import Path
 
-from fedtrain.cards.export_files import read_object, read_template, read_thinking
-from fedtrain.contract import RECIPE_FILE, SERVING_FILE
+from fedtrain.cards.export_files import ModelKind, describe_export, read_object
+from fedtrain.contract import SERVING_FILE
 
 _TOOL_PARSERS = (
     ("<seed:tool_call>", "seed_oss"),
@@ -53,21 +53,19 @@ _DATE = (
 )
 
 
-def describe_serving(export: Path) -> str | None:
+def describe_serving(folder: Path) -> str | None:
     """The card's passage on servers, or None unless a recipe has trained a causal model."""
-    is_adapter = (export / "adapter_config.json").exists()
-    config = read_object(export / ("base_config.json" if is_adapter else "config.json"))
-    generates = all((export / name).exists() for name in (RECIPE_FILE, "generation_config.json"))
-    if not generates or config.get("is_encoder_decoder"):
+    export = describe_export(folder)
+    if export.stored is None or export.kind is not ModelKind.CAUSAL:
         return None
-    template, facts = read_template(export), read_object(export / SERVING_FILE)
+    template, facts = export.read_template(), read_object(folder / SERVING_FILE)
     vllm = ["vllm serve . --generation-config vllm"]
     llama = ["llama-server -m model.gguf --jinja --temp 0 --repeat-penalty 1"]
-    if (export / "chat_template.jinja").exists():  # Ollama leaves this file out of a GGUF.
+    if export.has("chat_template.jinja"):  # Ollama leaves this file out of a GGUF.
         llama.append("--chat-template-file chat_template.jinja")
     notes = [] if template else [_NO_TEMPLATE]
 
-    thinks = read_thinking(export)
+    thinks = export.thinking
     if thinks is None:
         thinks = facts.get("thinksByDefault")
     if thinks is True:

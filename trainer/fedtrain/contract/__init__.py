@@ -25,6 +25,7 @@ from fedtrain.contract.pacing import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *
 from fedtrain.contract.progress import *
+from fedtrain.contract.recipe_options import *
 from fedtrain.contract.recipes import *
 from fedtrain.contract.record_counts import *
 from fedtrain.contract.result_warnings import *

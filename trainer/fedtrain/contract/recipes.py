@@ -1,16 +1,10 @@
-"""The table of recipes, from which their schema, arguments, reference and consent text follow.
+"""The table of recipes, from which their schema, arguments, reference and consent text follow."""
 
-A setting travels either as a task's parameter or as an argument of the recipe's command. Images of
-0.2.0 ignore a parameter that they do not know, but refuse such an argument. So every setting that
-is added is an argument, which is passed only if it is set.
-"""
-
-import functools
-import json
-import unicodedata
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any
+
+from fedtrain.contract.recipe_options import COMMON_OPTIONS, RecipeOption
 
 __all__ = [
     "COLUMN_ROLES",
@@ -23,14 +17,10 @@ __all__ = [
     "THINKING",
     "UNIT_UNCONFIRMED",
     "RecipeInfo",
-    "RecipeOption",
     "choose_answer_length",
     "count_drawn",
     "describe_shortfall",
     "indent_preview",
-    "merge_label_maps",
-    "name_field",
-    "normalize_label",
 ]
 
 EVALUATE_ONLY = "--evaluate-only"
@@ -55,9 +45,6 @@ SERVING_FILE = "fedtrain-serving.json"
 UNIT_UNCONFIRMED = "PrivacyUnitUnconfirmed"
 """Reason of a task that waits for the owner, because 0.3.0 may have taken sentences for people."""
 
-_ARGUMENT_LIMIT = 4096
-"""Characters in one argument of a trainer or a consent."""
-
 
 def count_drawn(
     rounds: int, available: int, *, steps: int | None, epochs: float, batch_size: int
@@ -79,8 +66,10 @@ def describe_shortfall(drawn: int, available: int) -> str | None:
     return f"all rounds together train on {drawn:,} of {available:,} records ({share})"
 
 
-def choose_answer_length(max_new_tokens: int | None, max_length: int) -> int:
+def choose_answer_length(max_new_tokens: int | None, max_length: int | None) -> int:
     """The most tokens of an answer in `predict` and in a model card's code."""
+    if max_length is None:
+        max_length = _SHARED_SETTINGS["maxLength"]
     return max_new_tokens or min(256, max_length // 2)
 
 
@@ -92,126 +81,6 @@ def indent_preview(parts: Iterable[str], limit: int) -> list[str]:
     return [f"  {line}" for line in text.splitlines()]
 
 
-def normalize_label(label: str) -> str:
-    """The form in which labels are compared, which ignores case and surrounding space, and
-    whether an accent is a character of its own."""
-    return unicodedata.normalize("NFC", label).strip().casefold()
-
-
-def merge_label_maps(*maps: Mapping[str, str] | None) -> dict[str, str]:
-    """One map with the entries of all, in which the last entry for a word wins."""
-    entries = (entry for one in maps for entry in (one or {}).items())
-    return dict({normalize_label(word): (word, label) for word, label in entries}.values())
-
-
-@dataclass(frozen=True, slots=True)
-class RecipeOption:
-    """The argument that carries a setting: a flag, or `--name=` with a text, a count or JSON.
-
-    A `list` or `map` of texts is JSON. If it is too long for one argument, the option is repeated,
-    each time with a list or map of the next entries. `offer_version` is the first version of
-    offers that may have the option, so that older agents say that they are too old for it.
-    """
-
-    name: str
-    kind: Literal["flag", "text", "count", "list", "map"]
-    offer_version: int = 1
-
-    def write(self, value: Any) -> list[str]:
-        """The words for a setting's value, of which there are none if it is not set."""
-        if not value:
-            return []
-        if self.kind == "flag":
-            return [self.name]
-        if self.kind in ("text", "count"):
-            return [f"{self.name}={value}"]
-        if self.kind == "list":
-            return list(_write_list(self.name, tuple(value)))
-        # Sorted, because the API server does not keep the order of a map, and consents cover words.
-        entries = (f"{_quote(key)}:{_quote(value[key])}" for key in sorted(value))
-        return list(_pack_entries(self.name, entries, "{}"))
-
-    def read(self, texts: Sequence[str]) -> Any:
-        """The list or map in the values of all occurrences of the option.
-
-        Raises ValueError if one of them is not the JSON of a list or map of texts.
-        """
-        assert self.kind in ("list", "map")
-        parts = [self._parse(text) for text in texts]
-        if self.kind == "map":
-            return merge_label_maps(*parts)
-        return [entry for part in parts for entry in part]
-
-    def _parse(self, text: str) -> Any:
-        try:
-            part = json.loads(text)
-        except (ValueError, RecursionError):
-            part = None
-        if not isinstance(part, list if self.kind == "list" else dict) or not all(
-            isinstance(entry, str) for entry in (part.values() if isinstance(part, dict) else part)
-        ):
-            raise ValueError(f"{self.name} needs a {self.kind} of texts in JSON")
-        return part
-
-
-@functools.lru_cache(maxsize=16)  # the operator writes the same labels for each participant
-def _write_list(option: str, texts: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(_pack_entries(option, map(_quote, texts), "[]"))
-
-
-def _pack_entries(option: str, entries: Iterable[str], brackets: str) -> Iterator[str]:
-    start = word = f"{option}={brackets[0]}"
-    for entry in entries:
-        if word != start and len(word) + len(entry) >= _ARGUMENT_LIMIT:
-            yield word[:-1] + brackets[1]
-            word = start
-        word += f"{entry},"
-    yield word[:-1] + brackets[1]
-
-
-def _quote(text: str) -> str:
-    # Kubernetes would expand $(NAME) and $$ in an argument.
-    return json.dumps(text, ensure_ascii=False).replace("$", "\\u0024")
-
-
-RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
-    "systemPrompt": RecipeOption("--system-prompt", "text"),
-    "microBatchSize": RecipeOption("--micro-batch-size", "count"),
-    "labels": RecipeOption("--labels", "list"),
-    "labelMap": RecipeOption("--label-map", "map"),
-    "multiLabel": RecipeOption("--multi-label", "flag"),
-    "freezeBase": RecipeOption("--freeze-base", "flag"),
-    "keepActivations": RecipeOption("--keep-activations", "flag"),
-    "loraLayers": RecipeOption("--lora-layers", "count", offer_version=4),
-    "shortenPrompts": RecipeOption("--shorten-prompts", "flag", offer_version=4),
-    "maxNewTokens": RecipeOption("--max-new-tokens", "count", offer_version=4),
-    "maxTestRecords": RecipeOption("--max-test-records", "count", offer_version=4),
-    "cachePrefix": RecipeOption("--cache-prefix", "flag", offer_version=4),
-    "encoding": RecipeOption("--encoding", "text", offer_version=4),
-    "headStart": RecipeOption("--head-start", "flag", offer_version=5),
-    "thinking": RecipeOption("--thinking", "text", offer_version=5),
-}
-"""The settings that travel as arguments. All others are parameters."""
-
-
-def name_field(setting: str) -> str:
-    """The path of a setting below `spec.recipe`."""
-    return f"data.{setting}" if setting in ("labelMap", "encoding") else setting
-
-
-COLUMN_ROLES: Mapping[str, str] = {
-    "messages": "Column with a conversation. The model learns the assistant's turns.",
-    "prompt": "Column with the user's question.",
-    "completion": "Column with the answer that the model learns.",
-    "text": "Column with the text. SFT learns all of it, and the other recipes label it.",
-    "label": "Column with the record's label, or with its labels if multiLabel is set.",
-    "tokens": "Column with the list of a text's words.",
-    "tags": "Column with a tag for each of the tokens, such as B-Disease or O.",
-    "spans": "Column with the start, end and label of each entity in the text.",
-}
-"""The fields of `recipe.data.columns` besides `context` and `patient`, with their descriptions."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecipeInfo:
     """A row of the table.
@@ -221,12 +90,21 @@ class RecipeInfo:
         purpose: What the recipe does, for the owner of the data; it completes "The recipe ...".
         columns: The roles that `recipe.data.columns` may name, in groups of which a table uses one.
             `patient` goes with any group.
+        new_columns: The description of each of these roles that no earlier row has.
+        main_roles: The two roles that `--text` and `--label` name in `fedtrain predict`.
         context: The roles to which `columns.context` may add further columns.
         other_names: The columns that may have a role that is not named, besides its own name.
         usual_columns: What the recipe reads if no column is named, if that is more than these.
         settings: The fields of `spec.recipe` that the recipe knows besides `name` and `data`, and
             `labelMap` and `encoding` of `data`, with their defaults. A default that the CRD has
             applies to every recipe, because the API server fills it in.
+        own_options: Further settings, which only this recipe has. They are added to `settings`.
+        predicts_tokens: Whether the model has a language model's output layer, rather than a head
+            for a few labels. `fedtrain plan` counts the memory by that.
+        rows_together: How many sequences make a record if its loss needs them in one micro-batch,
+            such as 2 for a chosen and a rejected answer. With 1, a record may have any number.
+        architectures: The endings of the class names by which `fedtrain predict` recognizes a model
+            that does not name its recipe.
         fewest_labels: How many `labels` the recipe needs, if it has that setting.
         has_tags: Whether the labels are kinds of entities, so that `labelMap` may also lead to the
             tags `O`, `B-<label>` and `I-<label>`.
@@ -242,10 +120,16 @@ class RecipeInfo:
     module: str
     purpose: str
     columns: tuple[tuple[str, ...], ...]
+    new_columns: Mapping[str, str] = field(default_factory=dict)
+    main_roles: tuple[str, str]
     context: tuple[str, ...] = ()
     other_names: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     usual_columns: tuple[str, ...] = ()
     settings: Mapping[str, Any]
+    own_options: Mapping[str, RecipeOption] = field(default_factory=dict)
+    predicts_tokens: bool
+    rows_together: int = 1
+    architectures: tuple[str, ...] = ()
     fewest_labels: int = 1
     has_tags: bool = False
     records: str = "records"
@@ -254,10 +138,23 @@ class RecipeInfo:
     learning_rates: Mapping[str, float]
     shared_noise_rates: Mapping[str, float]
 
+    def __post_init__(self) -> None:
+        defaults = {name: option.default for name, option in self.own_options.items()}
+        object.__setattr__(self, "settings", {**self.settings, **defaults})
+
+    @property
+    def generates(self) -> bool:
+        """Whether the recipe can generate answers, and score them as text."""
+        return "maxNewTokens" in self.settings
+
     @property
     def role_groups(self) -> list[tuple[str, ...]]:
         """The groups of `columns`, with `context` in those that it may join."""
-        return [(*g, "context") if set(g) & set(self.context) else g for g in self.columns]
+        groups = []
+        for group in self.columns:
+            has_context = any(role in self.context for role in group)
+            groups.append((*group, "context") if has_context else group)
+        return groups
 
     @property
     def roles(self) -> tuple[str, ...]:
@@ -296,7 +193,9 @@ class RecipeInfo:
 
 
 def _name_trained(*, lora: bool, frozen: bool) -> str:
-    return "head" if frozen else "lora" if lora else "all"
+    if frozen:
+        return "head"
+    return "lora" if lora else "all"
 
 
 _SHARED_SETTINGS: Mapping[str, Any] = {
@@ -325,6 +224,13 @@ RECIPES: Mapping[str, RecipeInfo] = {
         module="fedtrain.recipes.sft",
         purpose="teaches a language model to write the answers or texts in your files",
         columns=(("messages",), ("prompt", "completion"), ("text",)),
+        new_columns={
+            "messages": "Column with a conversation. The model learns the assistant's turns.",
+            "prompt": "Column with the user's question.",
+            "completion": "Column with the answer that the model learns.",
+            "text": "Column with the text. SFT learns all of it, and the other recipes label it.",
+        },
+        main_roles=("prompt", "completion"),
         context=("prompt", "text"),
         usual_columns=(
             *("messages", "conversations", "prompt", "completion", "instruction", "input"),
@@ -339,8 +245,23 @@ RECIPES: Mapping[str, RecipeInfo] = {
             "maxNewTokens": None,
             "maxTestRecords": None,
             "cachePrefix": False,
-            "thinking": None,
         },
+        own_options={
+            "thinking": RecipeOption(
+                "--thinking",
+                "text",
+                5,
+                description="Sets the chat template's `enable_thinking`, and is refused if the "
+                "template ignores that. The model card has the matching flags for servers. "
+                "Default: what the template does by itself.",
+                choices=tuple(THINKING),
+                request="It sets the model's thinking to {} in each prompt.",
+                is_exported=True,
+                is_reported=True,
+            ),
+        },
+        predicts_tokens=True,
+        architectures=("ForCausalLM", "LMHeadModel", "ForConditionalGeneration"),
         learning_rates={"all": 2e-5, "lora": 2e-4},
         shared_noise_rates={"all": 1e-4, "lora": 2e-3},
     ),
@@ -348,9 +269,15 @@ RECIPES: Mapping[str, RecipeInfo] = {
         module="fedtrain.recipes.text_classification",
         purpose="teaches a model to label texts as they are labeled in your files",
         columns=(("text", "label"),),
+        new_columns={
+            "label": "Column with the record's label, or with its labels if multiLabel is set.",
+        },
+        main_roles=("text", "label"),
         context=("text",),
         other_names={"label": ("labels", "category")},
         settings={**_LABEL_SETTINGS, "multiLabel": False, "freezeBase": False},
+        predicts_tokens=False,
+        architectures=("ForSequenceClassification",),
         fewest_labels=2,
         learning_rates={"all": 5e-5, "lora": 5e-4, "head": 3e-3},
         shared_noise_rates={"all": 1e-4, "lora": 2e-3, "head": 0.01},
@@ -359,12 +286,20 @@ RECIPES: Mapping[str, RecipeInfo] = {
         module="fedtrain.recipes.token_classification",
         purpose="teaches a model to find the kinds of words that are marked in your files",
         columns=(("tokens", "tags"), ("text", "spans")),
+        new_columns={
+            "tokens": "Column with the list of a text's words.",
+            "tags": "Column with a tag for each of the tokens, such as B-Disease or O.",
+            "spans": "Column with the start, end and label of each entity in the text.",
+        },
+        main_roles=("text", "spans"),
         other_names={
             "tokens": ("token", "words", "word", "form"),
             "tags": ("ner_tags", "ner_tag", "ner", "tag", "labels", "label"),
             "spans": ("entities", "label", "labels", "annotations"),
         },
         settings=_LABEL_SETTINGS,
+        predicts_tokens=False,
+        architectures=("ForTokenClassification",),
         has_tags=True,
         records="sentences or texts",
         records_note="A whole CoNLL document (-DOCSTART-) counts as one text.",
@@ -373,3 +308,14 @@ RECIPES: Mapping[str, RecipeInfo] = {
         shared_noise_rates={"all": 1e-4, "lora": 2e-3},
     ),
 }
+
+RECIPE_OPTIONS: Mapping[str, RecipeOption] = {
+    **COMMON_OPTIONS,
+    **{name: option for info in RECIPES.values() for name, option in info.own_options.items()},
+}
+"""The settings that travel as arguments. All others are parameters."""
+
+COLUMN_ROLES: Mapping[str, str] = {
+    role: text for info in RECIPES.values() for role, text in info.new_columns.items()
+}
+"""The fields of `recipe.data.columns` besides `context` and `patient`, with their descriptions."""

@@ -80,13 +80,27 @@ class DataFacts:
 
 
 class Note(str):
-    """A line of that report, which keeps its `facts` when it is passed on."""
+    """A line of that report, which keeps what it means when it is passed on, so nobody reads it.
+
+    Attributes:
+        is_about_people: Whether it says who counts as one person.
+    """
 
     facts: DataFacts
+    is_warning: bool
+    is_about_people: bool
 
-    def __new__(cls, text: str, facts: DataFacts | None = None) -> Self:
+    def __new__(
+        cls,
+        text: str,
+        facts: DataFacts | None = None,
+        *,
+        is_warning: bool = False,
+        is_about_people: bool = False,
+    ) -> Self:
         note = super().__new__(cls, text)
         note.facts = facts or DataFacts()
+        note.is_warning, note.is_about_people = is_warning, is_about_people
         return note
 
 

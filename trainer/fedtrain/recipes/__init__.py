@@ -1,5 +1,15 @@
 """Training scripts that come with fedtrain, which `spec.recipe` runs.
 
-A recipe is a row of `fedtrain.contract.RECIPES` and a folder here with a subclass of
-`training.recipe.Recipe`. For any recipe, `data` reads the files and `training` runs the rounds.
+A recipe is a row of `fedtrain.contract.RECIPES` and a folder here with these parts:
+
+    Settings     its values, typed                             `settings`
+    Reader       a record's values to an example               `data.reader`
+    Encoder      an example to tokens                          `data.encoding`
+    Objective    a batch to its loss                           `training.objective`
+    Scorer       test records to metrics, and predictions      `training.scorer`
+    Recipe       loads the model, and names the other parts    `training.recipe`
+
+For any recipe, `data` reads the files, `training` runs the rounds, `prediction` is `fedtrain
+predict`, and `splitting` is `fedtrain init`. They find a recipe's parts through `catalog`. `legacy`
+replaces some parts for trainings that an earlier version began.
 """

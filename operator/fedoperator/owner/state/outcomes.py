@@ -1,6 +1,5 @@
 """Reads the trainings that have ended at a site, and the models that they have left."""
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,6 @@ from fedtrain.cards import card_code
 END_PHASES = ("Succeeded", "Failed")
 
 _COPY = "copy"
-_FOLDER_LINE = re.compile('^folder = "\\.".*$', re.MULTILINE)
 
 
 def collect(root: Path, history: Mapping[str, Entry], namespace: str | None) -> list[Outcome]:
@@ -33,12 +31,13 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         inside = f"{folder.relative_to(root)} on the volume claim {CLAIM}"
         return escape.line(str(folder) if namespace is None else inside)
 
+    folder = path if namespace is None else _COPY / path.relative_to(root)
     try:
-        result, code = final_models.read_result(path), card_code.choose_code(path)
+        result = final_models.read_result(path)
+        code = card_code.choose_code(path, opened_at=folder)
     except (UsageError, OSError):
         problem = f"The description of the model in {locate(path)} cannot be read."
         return Outcome(name=escape.line(path.name), uid=path.name[-8:], scores={}, problem=problem)
-    folder = path if namespace is None else _COPY / path.relative_to(root)
     goal = result.criterion
     tuned = path.with_name(path.name + adapted.SUFFIX)
     return Outcome(
@@ -49,7 +48,7 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         criterion=replace(goal, metric=escape.line(goal.metric)) if goal else None,
         folder=locate(path),
         fetch="" if namespace is None else f"fedtrain site log -n {namespace} --copy {_COPY}",
-        code=_FOLDER_LINE.sub(lambda _: f"folder = {str(folder)!r}", code or ""),
+        code=code or "",
         adapted=[locate(one) for one in sorted(tuned.glob("[!.]*/"))],
     )
 

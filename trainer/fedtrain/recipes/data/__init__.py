@@ -1,7 +1,7 @@
 """Turns a participant's files into tokens and labels, without torch or Transformers.
 
-`files` finds the files and picks a reader, a recipe's `Encoder` turns each record into tokens, and
-`cache` stores the result. `pieces` shares that work among processes.
+`files` finds the files, a recipe's `Reader` makes an example of each record, its `Encoder` turns
+that into tokens, and `cache` stores the result. `pieces` shares that work among processes.
 
 No message or log line of this package contains anything that was read from a file, because logs
 leave the hospital, unless `DataOptions.for_owner` says that it does not.

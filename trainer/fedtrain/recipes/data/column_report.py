@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from fedtrain.common.printable import escape_unprintable
-from fedtrain.contract import DataFacts, Note
+from fedtrain.contract import DataFacts
 from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
@@ -41,7 +41,7 @@ MAX_NAMES = 100  # JSON records can have ever new keys
 MAX_SHOWN, MAX_NAME_LENGTH = 20, 60
 
 Advise = Callable[[Sequence[str], Sequence[str]], Iterator[str]]
-"""See `Encoder.advise`."""
+"""See `Reader.advise`."""
 
 
 @dataclass
@@ -97,7 +97,8 @@ class ColumnReport:
             yield f"{line}; not used: {self._list_unused(shape)}" if shape.unused else line
             for role in self._columns.context_roles:
                 if role not in used:
-                    yield f"warning: no record has the column {self._columns.name(role)}"
+                    name = self._columns.name(role)
+                    yield remedies.mark_warning(f"no record has the column {name}")
             yield from self._advise(used, _list_well_known(shape.unused))
 
     def warn_of_unused_ids(self) -> Iterator[str]:
@@ -110,10 +111,8 @@ class ColumnReport:
         }
         for name in names.values():
             where = f"{remedies.name_column('patient')}, or at a site with --person {name}"
-            text = (
-                f"warning: {name} looks like a person's ID, but is not used; if it is one, name it"
-            )
-            yield Note(f"{text} {where}", DataFacts(unused_ids=1))
+            text = f"{name} looks like a person's ID, but is not used; if it is one, name it"
+            yield remedies.mark_warning(f"{text} {where}", DataFacts(unused_ids=1))
 
     def _list_unused(self, shape: ShapeColumns) -> str:
         if self._for_owner:
@@ -128,12 +127,13 @@ class ColumnReport:
 
 
 def advise_context(unused: Collection[str]) -> Iterator[str]:
-    """For `Encoder.advise`: point to the columns that look like a part of the prompt or text."""
+    """For `Reader.advise`: point to the columns that look like a part of the prompt or text."""
     for name in PASSAGE_NAMES:
         if name in unused:
             setting = f"set recipe.data.columns.context to [{name}]"
             remedy = remedies.choose(setting, init=f"add --context {name}")
-            yield f"warning: the model does not see column {name}; to include it, {remedy}"
+            problem = f"the model does not see column {name}"
+            yield remedies.mark_warning(f"{problem}; to include it, {remedy}")
 
 
 def _list_well_known(names: Collection[str]) -> list[str]:

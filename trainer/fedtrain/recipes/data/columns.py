@@ -42,11 +42,11 @@ class Columns:
     """Finds the columns that `recipe.data.columns` names, or else those of a known shape.
 
     Args:
-        flatten: See `Encoder.flatten`.
+        flatten: See `Reader.flatten`.
         context: The names of the columns that get the roles `context 1`, `context 2` and so on.
-        unread: See `Encoder.unread_formats`.
+        unread: See `Reader.unread_formats`.
         whole_rows: Whether the readers also keep all other columns, in `Record.whole`.
-        has_long_texts: See `Encoder.has_long_texts`.
+        has_long_texts: See `Reader.has_long_texts`.
     """
 
     def __init__(

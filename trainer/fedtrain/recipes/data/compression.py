@@ -23,11 +23,6 @@ def strip_compression(path: PurePath) -> PurePath:
     return path.with_suffix("") if is_compressed(path) else path
 
 
-def get_format(path: PurePath) -> str:
-    """The extension that says what a file holds, which is `.jsonl` for `corpus.jsonl.gz` too."""
-    return strip_compression(path).suffix.lower()
-
-
 def open_bytes(path: Path) -> io.BufferedReader:
     """Open a file. Reading a compressed one raises DataError if it is damaged or cut short."""
     return (

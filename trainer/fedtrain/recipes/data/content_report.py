@@ -7,6 +7,7 @@ import array
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from fedtrain.recipes.data.copies import hash_text
 from fedtrain.recipes.data.encoding import Encoded, Encoder
@@ -24,12 +25,12 @@ _CELL_PARTS = (re.compile(r"[^\n;|,#，、；\"'\[\]]+"), re.compile(r"[^\s\"',\
 class ContentReport:
     """Collects the records of the files that the field `source` names."""
 
-    def __init__(self, source: str, encoder: Encoder) -> None:
-        self._source, self._encoder = source, encoder
+    def __init__(self, source: str, encoder: Encoder[Any, Any]) -> None:
+        self._source, self._encoder, self._reader = source, encoder, encoder.reader
         self.tokens = self.unknown = 0
         self._used, self._skipped = Counter[int](), set[int]()
         self._has_labels: dict[str, bool] = {}  # by file
-        self._texts = array.array("Q", [0]) * (_TEXT_SLOTS if encoder.label_names else 0)
+        self._texts = array.array("Q", [0]) * (_TEXT_SLOTS if encoder.reader.label_names else 0)
         self._conflicts, self._first_conflict = 0, Location("")
 
     def add(self, record: Encoded, location: Location) -> None:
@@ -37,7 +38,7 @@ class ContentReport:
             for ids in (row.ids for row in record.rows):
                 self.tokens += len(ids)
                 self.unknown += list(ids).count(unknown)
-        if self._encoder.label_names:
+        if self._reader.label_names:
             self._used.update(record.labels)
             if record.labels or location.file not in self._has_labels:
                 self._has_labels[location.file] = bool(record.labels)
@@ -47,30 +48,30 @@ class ContentReport:
 
     def add_skipped(self, values: Mapping[str, object]) -> None:
         """Note the labels that an unusable record names, whatever else is wrong with it."""
-        if not self._encoder.label_names:
+        if not self._reader.label_names:
             return
-        left = [values.get(role) for role in {needed[-1] for needed, _ in self._encoder.shapes}]
+        left = [values.get(role) for role in {needed[-1] for needed, _ in self._reader.shapes}]
         while left:
             if isinstance(value := left.pop(), list | dict):
                 left += value.values() if isinstance(value, dict) else value
             elif isinstance(value, str | int | float):
                 cell = str(value)
                 words = {cell, *(word for parts in _CELL_PARTS for word in parts.findall(cell))}
-                found = map(self._encoder.find_label, words)
+                found = map(self._reader.find_label, words)
                 self._skipped.update(label for label in found if label is not None)
 
     def list_lost(self, misspelled: Sequence[str]) -> list[str]:
         """The labels that only skipped records have, as they are or `misspelled`."""
         return [
             name
-            for at, name in enumerate(self._encoder.label_names)
+            for at, name in enumerate(self._reader.label_names)
             if not self._used[at] and (at in self._skipped or name in misspelled)
         ]
 
     def describe_labels(self) -> Iterator[str]:
-        source, encoder = self._source, self._encoder
-        if encoder.label_names:
-            what = "entities by kind" if encoder.has_entities else "records by label"
+        source, has_entities = self._source, self._reader.settings.info.has_tags
+        if self._reader.label_names:
+            what = "entities by kind" if has_entities else "records by label"
             yield f"{source}: {what}: {self._list_counts()}"
         if self._conflicts:
             records = "1 record has" if self._conflicts == 1 else f"{self._conflicts} records have"
@@ -81,7 +82,7 @@ class ContentReport:
                 "annotator's file",
             )
         if bare := [file for file, has_labels in self._has_labels.items() if not has_labels]:
-            what = "an entity" if encoder.has_entities else "a label"
+            what = "an entity" if has_entities else "a label"
             yield warn(
                 source,
                 f"no record of {join_first(bare)} has {what}; remove files that "
@@ -103,21 +104,23 @@ class ContentReport:
 
     def _list_counts(self) -> str:
         """The most common label first. Of very many, those in the middle are left out."""
-        counts = Counter({n: self._used[at] for at, n in enumerate(self._encoder.label_names)})
+        counts = Counter({n: self._used[at] for at, n in enumerate(self._reader.label_names)})
         shown = [f"{name} ({count})" for name, count in counts.most_common()]
         if len(shown) > _MAX_LABELS:
             shown[_MAX_LABELS // 2 : -_MAX_LABELS // 2] = [f"{len(shown) - _MAX_LABELS} more"]
         return ", ".join(shown)
 
 
-def describe_unknown(source: str, unknown: int, tokens: int, encoder: Encoder) -> Iterator[str]:
+def describe_unknown(
+    source: str, unknown: int, tokens: int, encoder: Encoder[Any, Any]
+) -> Iterator[str]:
     """The line about the `unknown` ones among the `tokens` that `ContentReport`s have counted."""
     if tokens:
         share = unknown / tokens
         what = f"the tokenizer does not know {share:.1%} of the tokens"
         line = f"{source}: {what}"
         if share > MAX_UNKNOWN_SHARE:
-            example = f", such as {MULTILINGUAL_MODEL}" if encoder.label_names else ""
+            example = f", such as {MULTILINGUAL_MODEL}" if encoder.reader.label_names else ""
             line = warn(
                 source,
                 f"{what}, and the model cannot tell unknown tokens apart; use a "

@@ -1,6 +1,5 @@
 """Counts what became of the records, for the log and for the limit on unusable ones."""
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -9,13 +8,10 @@ from fedtrain.contract import DataFacts, Note
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.encoding import Encoded
 from fedtrain.recipes.data.record_types import LeftOut, Location, UnusableRecord, Unwritable
-from fedtrain.recipes.data.remedies import warn
+from fedtrain.recipes.data.remedies import Caution, is_warning, mark_warning, warn
 
-WARNING = "warning: "
-"""A remark may begin with this, and its line in the log then does."""
 NOTABLE_SHARE = 0.03
 """Above this share of cut records or empty answers, the owner gets a warning."""
-POSITION = re.compile(r" at character \d+")
 
 
 def count_tolerated(read: int) -> int:
@@ -64,7 +60,7 @@ class Counts:
         self.first = later.first | self.first
 
     def skip(self, location: Location, problem: UnusableRecord) -> None:
-        kind = POSITION.sub("", str(problem))
+        kind = problem.cause
         self.skipped[kind] += 1
         if isinstance(problem, LeftOut):
             self.left_out[kind] += 1
@@ -75,8 +71,9 @@ class Counts:
     def remark(self, location: Location, remarks: Iterable[str]) -> None:
         for remark in remarks:
             self.remarks[remark] += 1
-            level = WARNING if remark.startswith(WARNING) else ""
-            line = f"{level}{location}: the record {remark.removeprefix(level)}"
+            line = f"{location}: the record {remark}"
+            if isinstance(remark, Caution):
+                line = mark_warning(line)
             self.first.setdefault(remark, line)
 
     def check(self) -> None:
@@ -132,11 +129,14 @@ class Counts:
         lines = self.list_causes(self.remarks)
         if len(lines) <= limit:
             return lines
-        rest = f"{WARNING}and at least {len(lines) - limit} more warnings like these"
+        rest = mark_warning(f"and at least {len(lines) - limit} more warnings like these")
         return [*lines[:limit], rest]
 
     def list_causes(self, kinds: Counter[str]) -> list[str]:
-        return [
-            self.first[kind] + (f" (and {count - 1} more like it)" if count > 1 else "")
-            for kind, count in kinds.most_common()
-        ]
+        lines = []
+        for kind, count in kinds.most_common():
+            line = self.first[kind]
+            if count > 1:
+                line = Note(f"{line} (and {count - 1} more like it)", is_warning=is_warning(line))
+            lines.append(line)
+        return lines

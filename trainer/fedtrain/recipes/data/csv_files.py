@@ -14,8 +14,8 @@ from typing import TextIO, cast
 
 from fedtrain.recipes.data import tables
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.decoding import BLOCK, open_text, read_line
+from fedtrain.recipes.data.formats import get_format
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     DamagedRecord,
@@ -80,7 +80,7 @@ def read_csv(
         if spaced:  # The reader has dropped these spaces, by which `read_rows` knows padding.
             names = [f" {name}" for name in names]
         # Text is full of commas and semicolons, so a file that they separate needs its quoting.
-        is_tsv = separator in "\t|" or (len(names) == 1 and get_format(path) == ".tsv")
+        is_tsv = separator in "\t|" or (len(names) == 1 and get_format(path).has_tabs)
         may_lack_quoting = is_tsv and not last.startswith('"')
         reader = _Rows(file, (end, names), separator, spaced=spaced, private=private)
         if may_lack_quoting and not private and reader.lacks_quoting():

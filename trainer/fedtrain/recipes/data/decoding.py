@@ -11,6 +11,7 @@ from fedtrain.contract import TEXT_ENCODINGS, normalize_encoding
 from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.code_pages import NOT_ASCII, name_code_page
 from fedtrain.recipes.data.compression import open_bytes
+from fedtrain.recipes.data.formats import get_format
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, Location, unreadable_error
 
 WINDOWS = "cp1252"
@@ -56,15 +57,15 @@ def choose_encoding(
     *,
     private: bool,
     stated: str | None = None,
-    began_before_0_4: bool = False,
+    only_warns: bool = False,
 ) -> str:
     """Return the codec for `open_text`, and add to `notes` what the log should say about it.
 
     A byte order mark comes first, then the `stated` encoding, then the one that is detected.
 
     Raises:
-        DataError: The file is not text, or it would be garbled. With `private` or
-            `began_before_0_4`, the latter is only a warning.
+        DataError: The file is not text, or it would be garbled. With `only_warns`, the latter is
+            only a warning.
     """
     if marked := _read_mark(path, location):
         return marked
@@ -74,7 +75,7 @@ def choose_encoding(
         likely = guess_encoding(path)
         encoding = _detect_encoding(path, location, likely, private=private)
         problem = describe_foreign(likely) if likely and "utf-16" not in encoding else None
-    if problem and not private and (stated or not began_before_0_4):
+    if problem and not only_warns:
         raise unreadable_error(location, problem)
     if problem:
         notes.insert(
@@ -109,7 +110,7 @@ def guess_encoding(path: Path) -> str | None:
 @functools.lru_cache(maxsize=64)
 def recognize_encoding(path: Path) -> str | None:
     """`guess_encoding` for a file of any format, which its owner has given to a command."""
-    return None if path.suffix.lower() in (".xlsx", ".parquet") else guess_encoding(path)
+    return guess_encoding(path) if get_format(path).is_text else None
 
 
 def describe_recognized(path: Path, encoding: str) -> str:

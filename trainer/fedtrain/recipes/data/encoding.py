@@ -1,22 +1,24 @@
-"""What a recipe tells this package: which columns it reads, and the tokens of a record."""
+"""What a recipe tells this package second: the tokens of an example."""
 
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from numpy.typing import NDArray
 
-from fedtrain.recipes.data.columns import Columns, Shape
-from fedtrain.recipes.data.record_types import Location, Record
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.reader import Reader, Values
 
 IGNORED = -100
 """The label for which PyTorch's cross entropy computes no loss."""
 
 Tokenizer = Any  # one of Transformers, which this package does not import
 Integers = Sequence[int] | NDArray[Any]
+
+R = TypeVar("R", bound=Reader[Any, Any])
+Example = TypeVar("Example")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +37,13 @@ class Encoded:
         rows: One sequence, or several that each have a label for every token.
         key: The text whose hash decides whether a record without a person is held out.
         content: All values that decide the rows, by which copies of the record are recognized.
-        labels: The position in `Encoder.label_names` of each of its labels or entities.
+        labels: The position in `Reader.label_names` of each of its labels or entities.
         was_cut: Whether the end of the record is missing.
         was_shortened: Whether the middle of its prompt is missing.
         is_windowed: Whether the rows are windows of a long text, of which each becomes a record.
         extra: Numbers for the recipe's own evaluation, which the model does not get.
         remarks: What the log should count, each completing "the record ..." without quoting it.
+            A `Caution` among them becomes a warning.
         test_remarks: More of them, which count only for a test record.
         owner_remarks: More of them, which may quote the record, and so reach only its owner. They
             name what is ignored, and the log counts the records that have any.
@@ -62,28 +65,29 @@ class Encoded:
         """The records to store, which is this one unless it has windows."""
         return [replace(self, rows=[row]) for row in self.rows] if self.is_windowed else [self]
 
+    def to_record(self) -> dict[str, Any]:
+        """The record as the cache of tokens would return it."""
+        record: dict[str, Any] = {
+            "input_ids": [token for row in self.rows for token in row.ids],
+            "labels": [label for row in self.rows for label in row.labels],
+        }
+        if len(self.rows) > 1:
+            record["lengths"] = [len(row.ids) for row in self.rows]
+        if len(self.extra):
+            record["extra"] = list(self.extra)
+        return record
 
-class Encoder(ABC):
-    """Turns the values of a record into tokens and labels."""
 
-    shapes: Sequence[Shape]
-    """The sets of columns that a file may have; the first that fits wins."""
+class Encoder(ABC, Generic[R, Example]):
+    """Turns the examples of `reader` into tokens and labels.
 
-    extensions: Sequence[str] = ()
-    """File extensions that only `read_file` knows."""
+    Attributes:
+        unknown_token: The result of `find_unknown_token`.
+    """
 
-    unread_formats = ""
-    """Well-known formats that lack the columns, for the error."""
-
-    has_long_texts = False
-    """Whether a plain text may have up to `MAX_TEXT_CHARACTERS`."""
-
-    label_names: Sequence[str] = ()
-    """The recipe's labels, if it has any. They are kinds of entities if `has_entities`."""
-    has_entities = False
-
-    unknown_token: int | None = None
-    """The result of `find_unknown_token` for the encoder's tokenizer."""
+    def __init__(self, reader: R, tokenizer: Tokenizer) -> None:
+        self.reader, self.options, self.tokenizer = reader, reader.options, tokenizer
+        self.unknown_token = find_unknown_token(tokenizer)
 
     @abstractmethod
     def describe(self) -> object:
@@ -97,36 +101,32 @@ class Encoder(ABC):
         """
 
     @abstractmethod
-    def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        """Encode the values that `columns` picked. Raises UnusableRecord."""
+    def encode(self, example: Example) -> Encoded:
+        """Raises UnusableRecord."""
+
+    @abstractmethod
+    def preview(self, record: Mapping[str, Any]) -> Iterable[str]:
+        """A title, and lines that show the data's owner what the model learns of a record."""
 
     def encode_record(
-        self, values: Mapping[str, object], columns: Columns, unread: Sequence[str]
+        self, values: Values, columns: Columns, unread: Sequence[str] = ()
     ) -> Encoded:
-        """Like `encode`, for a record that also has the columns of `Columns.list_unread`."""
-        return self.encode(values, columns)
+        """Read a record as `Reader.read` does, and encode it. Raises UnusableRecord."""
+        example = self.reader.read(values, columns, unread)
+        encoded = self.encode(example)
+        remarks = self.reader.list_remarks(example, values, columns, unread)
+        for_log = [*encoded.remarks, *remarks.for_log]
+        return replace(encoded, remarks=for_log, owner_remarks=remarks.for_owner)
 
-    def find_label(self, word: str) -> int | None:
-        """The position in `label_names` of the label that a word in a file stands for, if any."""
-        return None
+    def encode_input(self, values: Values, columns: Columns, tested: Encoded | None) -> Encoded:
+        """What the model reads of a record to predict for. Raises UnusableRecord.
 
-    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
-        """Lines for the log about records with the roles `used` and well-known `unused` columns."""
-        return iter(())
+        A recipe with `Reader.truth_roles` overrides this for the records that lack them.
 
-    def flatten(self, record: dict[str, object]) -> dict[str, object]:
-        """A record or a `TableRow` with plain columns, if some tool nests or spreads them."""
-        return record
-
-    def read_file(
-        self, path: Path, columns: Columns, location: Location, notes: list[str]
-    ) -> Iterator[Record] | None:
-        """The records of a file in a format of the recipe's own, or None for any other file."""
-        return None
-
-    def has_sentences(self, path: Path) -> bool:
-        """Whether the top of a file shows that its records are sentences, with no person column."""
-        return False
+        Args:
+            tested: The result of `encode_record`, if the record has a usable true result.
+        """
+        return tested or self.encode_record(values, columns)
 
 
 def find_unknown_token(tokenizer: Tokenizer) -> int | None:

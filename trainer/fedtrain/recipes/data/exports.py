@@ -20,8 +20,8 @@ from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord, try_reco
 Members = dict[str, object]
 T = TypeVar("T")
 
-NOW, BEFORE = "NOW", "BEFORE"
-"""The keys of a value that a started training reads differently. A file's keys are lowercase."""
+VALUE = "VALUE"
+"""The key of an annotation that comes with further facts. A file's keys are lowercase."""
 
 NOT_ANNOTATED = "the record is not annotated yet"
 SKIPPED = "the task was skipped in Label Studio"
@@ -46,7 +46,6 @@ class Exports(ABC):
         others = {"text": "text", "patient": "patient", **options.columns}
         others.pop(role, None)
         self._taken = set(map(normalize_name, [*others.values(), *options.context]))
-        self._began_before_0_4 = options.began_before_0_4
 
     @abstractmethod
     def read_task(self, record: Members) -> object:
@@ -60,22 +59,18 @@ class Exports(ABC):
     def read_accepted(self, record: Members) -> object:
         """A record that was accepted in Prodigy."""
 
-    def flatten_as_before(self, record: Members) -> Members:
-        """The columns of a record in version 0.3.0."""
-        return record
-
     def flatten(self, record: Members) -> Members:
-        """See `Encoder.flatten`; `pick_annotation` reads the result."""
+        """See `Reader.flatten`; `pick_annotation` reads the result."""
         task = unpack_task(record)
         read = self._recognize(record) if task is None else self.read_task
         if read is None:
             return record
         flat = copy(record) if task is None else task | {"annotations": record["annotations"]}
-        value = try_record(read, flat)
-        if not self._began_before_0_4:
-            return flat | {self.names[0]: value}
-        before = self.flatten_as_before(record)
-        return before | {name: {NOW: value, BEFORE: before[name]} for name in self.find_own(before)}
+        return self.place_annotation(record, flat, try_record(read, flat))
+
+    def place_annotation(self, record: Members, flat: Members, value: object) -> Members:
+        """The columns of `record`, of which `flat` has those that are left, and its annotation."""
+        return flat | {self.names[0]: value}
 
     def find_own(self, record: Members) -> list[str]:
         """Those of `names` that a record has."""
@@ -174,28 +169,15 @@ def parse_cell(value: object) -> object:
     return found if isinstance(found, list | dict) else value
 
 
-def pick_annotation(value: object, what: str, *, old: bool = False) -> object:
-    """The annotation in a column of a flattened record. Raises UnusableRecord, such as LeftOut.
+def pick_annotation(value: object, what: str) -> object:
+    """The annotation in the column `what` of a flattened record.
 
-    Args:
-        what: Names the column in errors.
-        old: Whether to take what version 0.3.0 did.
+    Raises UnusableRecord, such as LeftOut.
     """
-    if isinstance(value, dict) and NOW in value:
-        value = value[BEFORE if old and BEFORE in value else NOW]
+    if isinstance(value, dict) and VALUE in value:
+        value = value[VALUE]
     if isinstance(value, LeftOut):
         raise LeftOut(str(value))
     if isinstance(value, UnusableRecord):
-        raise UnusableRecord(f"{what} {value}")
+        raise value.about(what)
     return value
-
-
-def warn_of_old_reading(
-    before: object, now: object, difference: str, version: str = "0.4.0"
-) -> tuple[str, ...]:
-    """For `Encoded.remarks`: how a new training would read a record, if that is not `before`."""
-    if now == before:
-        return ()
-    if isinstance(now, UnusableRecord):
-        difference = f"skip it, since {now}"
-    return (f"warning: is misread as it was before {version}; a new training would {difference}",)

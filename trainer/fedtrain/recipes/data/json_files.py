@@ -11,8 +11,8 @@ from typing import Any, TextIO
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import json_layout
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.decoding import BLOCK, decode_value, open_text, read_line
+from fedtrain.recipes.data.formats import get_format
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     DamagedRecord,
@@ -60,7 +60,7 @@ def parse_json(text: str) -> object:
     try:
         return DECODER.decode(text)
     except json.JSONDecodeError as error:
-        return UnusableRecord(f"is not valid JSON at character {error.pos + 1}")
+        return UnusableRecord("is not valid JSON", position=error.pos + 1)
     except RecursionError:
         return UnusableRecord("is nested too deeply")
     except MemoryError:
@@ -130,7 +130,7 @@ def read_json(
         return isinstance(value, dict) and bool(columns.match_keys(columns.flatten(value)))
 
     with open_text(path, encoding, private=private) as file:
-        is_document = get_format(path) == ".json" or DOCUMENT.match(file.read(BLOCK))
+        is_document = get_format(path).is_one_value or DOCUMENT.match(file.read(BLOCK))
     with open_text(path, encoding, private=private) as file:
         if is_document:
             document = _Document(file, location, has_columns, columns.max_characters)
@@ -150,7 +150,7 @@ def _read_lines(file: TextIO, limit: int, *, private: bool) -> Iterator[tuple[in
             value = _attach_text(parse_json(line.rstrip().removesuffix(",")), line)
             if isinstance(value, UnusableRecord):
                 is_large = len(line.rstrip("\n")) > MAX_RECORD_CHARACTERS
-                value = too_large_error() if is_large else UnusableRecord(f"the record {value}")
+                value = too_large_error() if is_large else value.about("the record")
             yield number, value
 
 

@@ -21,19 +21,10 @@ class UnknownLabel(UnusableRecord):
         self.word = word
 
 
-class Labels:
-    """The position of each word in `names`, directly or through `label_map`, which wins.
+class ExactLabels:
+    """The position of each word in `names`, directly or through `label_map`, which wins."""
 
-    With `folds_width`, a word that is unknown may also match in full-width letters, or without.
-    """
-
-    def __init__(
-        self, names: Sequence[str], label_map: Mapping[str, str], *, folds_width: bool = False
-    ) -> None:
-        self._narrow: Labels | None = None
-        if folds_width:
-            pairs = {_narrow(word): _narrow(label) for word, label in label_map.items()}
-            self._narrow = Labels([_narrow(name) for name in names], pairs)
+    def __init__(self, names: Sequence[str], label_map: Mapping[str, str]) -> None:
         self._positions = {normalize_label(name): at for at, name in enumerate(names)}
         self._map = {
             normalize_label(word): normalize_label(label) for word, label in label_map.items()
@@ -48,8 +39,20 @@ class Labels:
         number = _WHOLE_NUMBER.fullmatch(folded)
         if number and folded not in self._map and folded not in self._positions:
             folded = number[1]
-        found = self._positions.get(self._map.get(folded, folded))
-        return self._narrow.find(_narrow(word)) if found is None and self._narrow else found
+        return self._positions.get(self._map.get(folded, folded))
+
+
+class Labels(ExactLabels):
+    """A word that is unknown may also match in full-width letters, or without."""
+
+    def __init__(self, names: Sequence[str], label_map: Mapping[str, str]) -> None:
+        super().__init__(names, label_map)
+        pairs = {_narrow(word): _narrow(label) for word, label in label_map.items()}
+        self._narrow = ExactLabels([_narrow(name) for name in names], pairs)
+
+    def find(self, word: str) -> int | None:
+        found = super().find(word)
+        return self._narrow.find(_narrow(word)) if found is None else found
 
 
 def _narrow(word: str) -> str:

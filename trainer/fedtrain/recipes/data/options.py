@@ -2,10 +2,12 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any, Self
 
-from fedtrain.contract import READING, normalize_encoding
+from fedtrain.contract import normalize_encoding
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import remedies
+from fedtrain.recipes.settings import Settings
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,8 +29,6 @@ class DataOptions:
             person, and is skipped whatever is wrong with it.
         for_owner: Whether only the owner of the data sees the log, which may then quote the files.
         encoding: The encoding of the text files, or None to recognize it.
-        reading: The `READING` with which the training began. With a lower one, it gets the same
-            records as it did, and only warnings where today's readers would read or refuse others.
     """
 
     files: tuple[str, ...]
@@ -42,23 +42,25 @@ class DataOptions:
     private: bool = False
     for_owner: bool = False
     encoding: str | None = None
-    reading: int = READING
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():
             raise ContractError("BadRecipe", problem)
 
-    @property
-    def began_before_0_4(self) -> bool:
-        return self.reading < 2
-
-    @property
-    def began_before_0_5(self) -> bool:
-        return self.reading < 3
-
-    @property
-    def began_before_0_6(self) -> bool:
-        return self.reading < 4
+    @classmethod
+    def from_settings(cls, settings: Settings, **more: Any) -> Self:
+        """The options that follow from a recipe's settings, except for `more`."""
+        stated: dict[str, Any] = {
+            "files": tuple(settings.files),
+            "test_files": tuple(settings.test_files),
+            "hold_out": settings.hold_out,
+            "columns": {role: name for role, name in settings.columns if role != "context"},
+            "context": tuple(name for role, name in settings.columns if role == "context"),
+            "max_length": settings.max_length,
+            "one_record_per_patient": settings.one_record_per_patient,
+            "encoding": settings.encoding,
+        }
+        return cls(**stated | more)
 
     @property
     def counts_without_ids(self) -> bool:

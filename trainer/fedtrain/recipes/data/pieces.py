@@ -34,6 +34,7 @@ from fedtrain.files.publication import sync_folder
 from fedtrain.recipes.data.compression import is_compressed
 from fedtrain.recipes.data.json_files import JsonValue
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
+from fedtrain.recipes.data.remedies import is_warning
 from fedtrain.recipes.data.tally import Tally
 from fedtrain.recipes.data.tokenizing import TokenizePass
 
@@ -224,7 +225,8 @@ def _note_end(entry: Path, count: int, notes: Sequence[str]) -> None:
     with _lock(entry / "end", waits=True):
         if _list_pieces(entry) is None:
             facts = [find_facts(note).to_json() for note in notes]
-            end = {"pieces": count, "notes": notes, "facts": facts}
+            end: dict[str, object] = {"pieces": count, "notes": notes, "facts": facts}
+            end["warnings"] = [is_warning(note) for note in notes]
             atomic.replace_file(entry / _END_FILE, json.dumps(end))
 
 
@@ -287,5 +289,5 @@ def _fork_helpers(work: Callable[[int, int], None], starts: Sequence[int]) -> It
 
 
 def _read_notes(end: dict[str, Any]) -> list[str]:
-    pairs = zip(end["notes"], end["facts"], strict=True)
-    return [Note(text, DataFacts.from_json(facts)) for text, facts in pairs]
+    notes = zip(end["notes"], end["facts"], end["warnings"], strict=True)
+    return [Note(text, DataFacts.from_json(facts), is_warning=flag) for text, facts, flag in notes]

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from blake3 import blake3
@@ -50,7 +51,7 @@ class Split:
 
 
 def prepare(
-    folder: Path, options: DataOptions, encoder: Encoder, cache: Path, *, log: Log = log
+    folder: Path, options: DataOptions, encoder: Encoder[Any, Any], cache: Path, *, log: Log = log
 ) -> tuple[TokenDataset, TokenDataset | None]:
     """Return the training records and the test records, or None if there are no test records.
 
@@ -64,7 +65,7 @@ def prepare(
 def prepare_splits(
     folder: Path,
     options: DataOptions,
-    encoder: Encoder,
+    encoder: Encoder[Any, Any],
     cache: Path,
     *,
     log: Log = log,
@@ -104,7 +105,7 @@ def prepare_splits(
 def _prepare(
     folder: Path,
     options: DataOptions,
-    encoder: Encoder,
+    encoder: Encoder[Any, Any],
     cache: Path,
     log: Log,
     tell_owner: Log,
@@ -114,9 +115,9 @@ def _prepare(
         encoder.rehearse()
     tokenizing = TokenizePass(folder, options, encoder)
     with _reading(folder):
-        test_files = find_files(folder, options.test_files, TEST_FILES, encoder.extensions)
+        test_files = find_files(folder, options.test_files, TEST_FILES, encoder.reader.layouts)
         tested = {(folder / name).resolve() for name in test_files}
-        files = find_files(folder, options.files, FILES, encoder.extensions)
+        files = find_files(folder, options.files, FILES, encoder.reader.layouts)
         files = [name for name in files if (folder / name).resolve() not in tested]
     if options.files and not files:
         raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")

@@ -30,7 +30,19 @@ class Location:
 
 
 class UnusableRecord(Exception):
-    """One record cannot be used, but the next can be read. The text never quotes the record."""
+    """One record cannot be used, but the next can be read. The text never quotes the record.
+
+    Attributes:
+        cause: The text without the `position` of a character, by which records are counted.
+    """
+
+    def __init__(self, cause: str, *, position: int | None = None) -> None:
+        super().__init__(cause if position is None else f"{cause} at character {position}")
+        self.cause, self.position = cause, position
+
+    def about(self, subject: str) -> "UnusableRecord":
+        """The problem of a value, whose text lacks a subject, as that of the record."""
+        return UnusableRecord(f"{subject} {self.cause}", position=self.position)
 
 
 class DamagedRecord(UnusableRecord):
@@ -74,7 +86,7 @@ class WholeRow:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The values of one record by their role (see `Encoder.shapes`), or why there are none.
+    """The values of one record by their role (see `Reader.shapes`), or why there are none.
 
     `names` are those of all its columns, used or not, if its format has any. With
     `Columns.whole_rows`, `whole` is the record as the file has it, even if it is unusable: a row,

@@ -12,9 +12,21 @@ Command = Literal["init", "predict"]
 _command: ContextVar[Command | None] = ContextVar("command", default=None)
 
 
+class Caution(str):
+    """A remark on a record that becomes a warning in the log."""
+
+
+def mark_warning(text: str, facts: DataFacts | None = None) -> Note:
+    return Note(f"warning: {text}", facts, is_warning=True)
+
+
+def is_warning(line: str) -> bool:
+    return isinstance(line, Note) and line.is_warning
+
+
 def warn(source: str, text: str) -> Note:
     """A warning about the files or the setting that the field `source` names."""
-    return Note(f"warning: {source}: {text}", DataFacts(warnings=1))
+    return mark_warning(f"{source}: {text}", DataFacts(warnings=1))
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.column_report import ColumnReport, ShapeColumns
@@ -10,7 +11,7 @@ from fedtrain.recipes.data.content_report import describe_unknown, join_first
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.options import DataOptions
-from fedtrain.recipes.data.remedies import warn
+from fedtrain.recipes.data.remedies import mark_warning, warn
 
 MAX_NOTES = 10
 
@@ -49,10 +50,15 @@ class Report:
     """Adds up the tallies of the `files` that the field `source` names, in their order."""
 
     def __init__(
-        self, source: str, files: int, options: DataOptions, encoder: Encoder, columns: Columns
+        self,
+        source: str,
+        files: int,
+        options: DataOptions,
+        encoder: Encoder[Any, Any],
+        columns: Columns,
     ) -> None:
         self._source, self._options, self._encoder = source, options, encoder
-        self._columns = ColumnReport(columns, encoder.advise, for_owner=options.for_owner)
+        self._columns = ColumnReport(columns, encoder.reader.advise, for_owner=options.for_owner)
         self.total = Tally(counts=Counts(source, files), quoting=Counts(source, files))
         self.total.has_columns = False
 
@@ -85,8 +91,7 @@ class Report:
         if not options.private:  # With a budget, one record would decide whether the task fails.
             try:
                 counts.check()
-                if losses and not options.began_before_0_4:
-                    raise DataError("UnusableRecords", f"{self._source}: {losses[0]}")
+                self._encoder.reader.check_losses(self._source, losses)
             except DataError:
                 for line in [*lines, *quotes]:
                     tell_owner(line)
@@ -104,8 +109,8 @@ class Report:
         problem = "recipe.data.holdOut: no record was held out"
         if all(shape.used for shape in self._columns.shapes.values()):
             return f"{problem}; raise it to evaluate"
-        return (
-            f"warning: {problem}, and a text file is only one record; to evaluate, save each "
+        return mark_warning(
+            f"{problem}, and a text file is only one record; to evaluate, save each "
             "document as a file of its own, or as a line of JSON with the key text"
         )
 

@@ -4,18 +4,17 @@ import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from fedtrain.contract import VERSION
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import people
 from fedtrain.recipes.data.cache import write_tokens
 from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport
-from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import ContentReport, join_first
 from fedtrain.recipes.data.copies import write_hashes
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
-from fedtrain.recipes.data.files import read_file
 from fedtrain.recipes.data.holdout import is_held_out
 from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.options import DataOptions
@@ -28,13 +27,13 @@ from fedtrain.recipes.data.record_types import (
     UnusableRecord,
     try_record,
 )
-from fedtrain.recipes.data.remedies import warn
+from fedtrain.recipes.data.remedies import Caution, warn
 from fedtrain.recipes.data.tally import Tally
 from fedtrain.recipes.data.values import join_context, read_text
 
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
 HOLD_OUT = "recipe.data.holdOut"
-_HAS_UNREAD = "warning: has keys or columns that are ignored; data.log names them"
+_HAS_UNREAD = Caution("has keys or columns that are ignored; data.log names them")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,33 +44,29 @@ class _Encoded:
 
 
 class TokenizePass:
-    def __init__(self, folder: Path, options: DataOptions, encoder: Encoder) -> None:
+    def __init__(self, folder: Path, options: DataOptions, encoder: Encoder[Any, Any]) -> None:
         self._folder, self._options, self._encoder = folder, options, encoder
-        self.columns = Columns(
-            options.columns,
-            encoder.shapes,
-            encoder.flatten,
-            options.context,
-            unread=encoder.unread_formats,
-            has_long_texts=encoder.has_long_texts,
-        )
+        self._reader = encoder.reader
+        self.columns = self._reader.create_columns()
 
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
         chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
-        return json.dumps([VERSION, chosen, self._encoder.describe()], sort_keys=True)
+        reader = type(self._reader).__name__  # An older training has a reader of its own.
+        return json.dumps([VERSION, chosen, reader, self._encoder.describe()], sort_keys=True)
 
     @property
     def needs_single_pass(self) -> bool:
         """Whether people are numbered or labels are compared, across all records."""
         options = self._options
         has_people = options.one_record_per_patient or "patient" in options.columns
-        return has_people or options.private or bool(self._encoder.label_names)
+        return has_people or options.private or bool(self._reader.label_names)
 
     def read(self, names: Sequence[str], notes: list[str]) -> Iterator[tuple[str, Record]]:
         """Each record with the name of its file. `notes` gets what the log should say of those."""
         for name in names:
-            for record in self._read(name, notes):
+            path = self._folder / name
+            for record in self._reader.read_file(path, self.columns, Location(name), notes):
                 yield name, record
 
     def write(
@@ -84,7 +79,7 @@ class TokenizePass:
         tally = Tally(counts=Counts(source, len(names)), quoting=Counts(source, len(names)))
         tally.has_columns = False
         known, unknown = people.People(names), UnknownLabels()
-        report = ColumnReport(self.columns, self._encoder.advise, for_owner=self._options.for_owner)
+        report = ColumnReport(self.columns, self._reader.advise, for_owner=self._options.for_owner)
         contents = ContentReport(source, self._encoder)
         with (
             write_tokens(piece / "kept") as keep,
@@ -116,7 +111,7 @@ class TokenizePass:
                     tally.counts.remark(record.location, [_HAS_UNREAD])
         tally.shapes = report.shapes
         tally.tokens, tally.unknown_tokens = contents.tokens, contents.unknown
-        lost = contents.list_lost(unknown.guess_meanings(self._encoder.label_names))
+        lost = contents.list_lost(unknown.guess_meanings(self._reader.label_names))
         quotes = list(unknown.describe())
         if lost:
             quotes.append(warn(source, f"only skipped records have {join_first(lost)}"))
@@ -134,20 +129,6 @@ class TokenizePass:
         if self._options.one_record_per_patient:
             return known.number_by_content(found.record.content, name, record.location.file)
         return people.UNKNOWN
-
-    def _read(self, name: str, notes: list[str]) -> Iterator[Record]:
-        folder, columns = self._folder, self.columns
-        own = self._encoder.read_file(folder / name, columns, Location(name), notes)
-        return own or read_file(
-            folder,
-            name,
-            columns,
-            notes,
-            private=self._options.private,
-            encoding=self._options.encoding,
-            began_before_0_4=self._options.began_before_0_4,
-            began_before_0_6=self._options.began_before_0_6,
-        )
 
     def _try_to_encode(self, record: Record) -> _Encoded | UnusableRecord:
         values = record.values

@@ -13,7 +13,7 @@ def read_text(value: object, what: str, *, required: bool = True) -> str:
     if isinstance(value, LeftOut):
         raise LeftOut(str(value))
     if isinstance(value, UnusableRecord):
-        raise UnusableRecord(f"{what} {value}")
+        raise value.about(what)
     if isinstance(value, bool):
         return str(value).lower()
     if value is not None and not isinstance(value, str):

@@ -1,5 +1,5 @@
 """Applies a trained model to the records of a file, for `fedtrain predict`.
 
-`settings` says what an export was trained for, `rows` reads the file, `predictors` run the recipe's
-own encoder and evaluation on its records, `output` writes the rows back, and `program` joins them.
+`settings` says what an export was trained for, `rows` reads the file, `predictor` runs the recipe's
+own encoder and scorer on its records, `output` writes the rows back, and `program` joins them.
 """

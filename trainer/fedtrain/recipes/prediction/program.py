@@ -16,9 +16,11 @@ import torch
 from transformers.utils import logging
 
 from fedtrain import export
+from fedtrain.cards.export_files import describe_export
 from fedtrain.contract import MANIFEST_FILE
 from fedtrain.errors import DataError, FedtrainError
 from fedtrain.log import log
+from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, Encoded, remedies
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
@@ -28,12 +30,12 @@ from fedtrain.recipes.data.values import join_context
 from fedtrain.recipes.prediction import rows
 from fedtrain.recipes.prediction.models import load_recipe
 from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout
-from fedtrain.recipes.prediction.predictors import PREDICTORS, Case, Predictor
+from fedtrain.recipes.prediction.predictor import Predictor
 from fedtrain.recipes.prediction.settings import read_settings
-from fedtrain.recipes.sft.answers import describe_empty
 from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
 from fedtrain.recipes.training.loading import has_fast_bf16
 from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.recipes.training.scorer import Case
 
 _PROGRESS_SECONDS = 10
 _MAX_NOTES = 10
@@ -67,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary,
             remedies.for_command("predict"),
         ):
-            predict_file(*load_predictor(flags, Path(temporary)), flags.file, out)
+            predict_file(load_predictor(flags, Path(temporary)), flags.file, out)
     except BrokenPipeError:
         raise
     except (FedtrainError, ValueError, OSError) as error:
@@ -76,26 +78,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-def load_predictor(flags: argparse.Namespace, temporary: Path) -> tuple[Predictor, DataOptions]:
+def load_predictor(flags: argparse.Namespace, temporary: Path) -> Predictor:
     folder = flags.model
     if (folder / MANIFEST_FILE).exists():
-        export.export(flags.model, folder := temporary, base=flags.base)
-    settings, bf16 = read_settings(folder, flags), has_fast_bf16()
-    recipe = load_recipe(folder, settings, flags.base, bf16=bf16)
+        folder = temporary
+        export.export(flags.model, folder, base=flags.base)
+    exported, bf16 = describe_export(folder, flags.recipe_file), has_fast_bf16()
+    settings = read_settings(exported, flags)
+    rows.check_file(flags.file, catalog.find_reader(settings.recipe).layouts)
+    recipe = load_recipe(exported, settings, flags.base, bf16=bf16)
     runner = ModelRunner(recipe, bf16=bf16)
     recipe.model.eval()
     with torch.no_grad():
-        runner.fit_evaluation(settings.tuning)
-    columns = settings.args.column
-    options = DataOptions(
-        files=(),
-        columns={role: name for role, name in columns if role != "context"},
-        context=tuple(name for role, name in columns if role == "context"),
-        max_length=recipe.limit_length(settings.tuning.max_length),
+        runner.fit_evaluation(settings)
+    options = DataOptions.from_settings(
+        settings,
+        max_length=recipe.limit_length(settings.max_length),
         vocabulary_size=recipe.count_vocabulary(),
-        encoding=flags.encoding or rows.inherit_encoding(flags.file, settings.args.encoding),
+        encoding=flags.encoding or rows.inherit_encoding(flags.file, settings.encoding),
     )
-    return PREDICTORS[settings.recipe](runner, options), options
+    return Predictor(runner, options)
 
 
 @contextlib.contextmanager
@@ -113,22 +115,23 @@ def _avoid_onednn() -> Iterator[None]:
 
 @torch.no_grad()
 @_avoid_onednn()
-def predict_file(predictor: Predictor, options: DataOptions, path: Path, out: TextIO) -> None:
+def predict_file(predictor: Predictor, path: Path, out: TextIO) -> None:
     """Raises DataError if the file cannot be read, before any output, or has no usable record."""
-    columns, notes = rows.InputColumns(options, predictor.encoder), list[str]()
-    layout = Layout(rows.read_rows(path, options, predictor.encoder, columns, notes))
+    reader = predictor.encoder.reader
+    columns, notes = rows.InputColumns(reader), list[str]()
+    layout = Layout(rows.read_rows(path, reader, columns, notes))
     if not layout.count:
         raise DataError("NoSamples", f"{path.name} has no records")
-    own = [*predictor.columns, "reason"]
+    own = [*predictor.scorer.columns, "reason"]
     if (names := layout.choose_names(own)) != own:
         notes.append(f"the new columns are {', '.join(names)}, because the usual names are taken")
     for note in notes[:_MAX_NOTES]:
         log(note)
     writer = CsvWriter(out, layout, names) if layout.keys else JsonWriter(out, names)
-    reader = _CaseReader(predictor, columns, path.name)
-    records = rows.read_rows(path, options, predictor.encoder, columns, [])
+    case_reader = _CaseReader(predictor, columns, path.name)
+    records = rows.read_rows(path, reader, columns, [])
     for chunk in _take_chunks(records, layout.count):
-        cases = [reader.read(record) for record in chunk]
+        cases = [case_reader.read(record) for record in chunk]
         results = predictor.predict([case for case in cases if isinstance(case, Case)])
         for record, case in zip(chunk, cases, strict=True):
             if isinstance(case, Case):
@@ -137,9 +140,9 @@ def predict_file(predictor: Predictor, options: DataOptions, path: Path, out: Te
                 where = "" if record.whole else f"{record.location}: "
                 writer.write(record, [*(None for _ in own[1:]), f"{where}{case}"])
         out.flush()
-    for line in reader.describe(options.max_length):
+    for line in case_reader.describe(reader.options.max_length):
         log(line)
-    if not reader.counts.used:
+    if not case_reader.counts.used:
         raise DataError("NoSamples", f"{path.name} has no usable record")
 
 
@@ -179,18 +182,18 @@ class _CaseReader:
 
     def _encode(self, record: Record) -> Case:
         if isinstance(record.values, UnusableRecord):
-            raise UnusableRecord(str(record.values))
-        predictor, columns = self._predictor, self._columns
+            raise UnusableRecord(record.values.cause, position=record.values.position)
+        encoder, columns = self._predictor.encoder, self._columns
         values = join_context(record.values, columns)
         tested: Encoded | None = None
         unscored = None
-        if (truth := predictor.find_truth(values, columns)) is not None:
+        if (truth := encoder.reader.find_truth(values, columns)) is not None:
             self._has_truth |= bool(truth) and not isinstance(truth, UnusableRecord)
             try:
-                tested = predictor.encoder.encode(values, columns)
+                tested = encoder.encode_record(values, columns)
             except UnusableRecord as problem:
                 unscored = problem
-        case = Case(values, predictor.choose_input(values, columns, tested), tested)
+        case = Case(values, encoder.encode_input(values, columns, tested), tested)
         if unscored:
             self._unscored.skip(record.location, unscored)
         return case
@@ -205,20 +208,16 @@ class _CaseReader:
             yield f"warning: the model does not know {share} of the tokens; check the language"
         if counts.cut:
             yield f"cut {_count(counts.cut, 'record')} at maxLength {max_length}"
-        if predictor.cut_answers:
-            answers = _count(predictor.cut_answers, "answer")
-            yield f"{answers} may be cut short; raise --max-new-tokens"
-        if predictor.empty_answers:
-            yield f"warning: {describe_empty(predictor.empty_answers, counts.used)}"
+        yield from predictor.scorer.describe_predictions(predictor.totals, counts.used)
         # A wholly empty column is yet to be filled, and doesn't say that no label applies.
         if not self._has_truth:
             return
         unscored = self._unscored
         yield from (f"not scored: {one}" for one in unscored.list_causes(unscored.skipped))
-        if predictor.scored:
+        if scored := predictor.totals["scored"]:
             scores = sorted(predictor.compute_scores().items())
             listed = "  ".join(f"{name} {value:.4g}" for name, value in scores)
-            yield f"scores for {_count(predictor.scored, 'record')}: {listed}"
+            yield f"scores for {_count(scored, 'record')}: {listed}"
 
 
 def _count(number: int, noun: str) -> str:

@@ -1,28 +1,33 @@
 """Reads the file to predict for, whose records may lack their labels or answers."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
+from typing import Any
 
 from fedtrain.errors import DataError
 from fedtrain.log import log
-from fedtrain.recipes.data import DataOptions, Encoder
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.decoding import choose_encoding, describe_recognized, recognize_encoding
-from fedtrain.recipes.data.files import EXTENSIONS, check_format, read_file
+from fedtrain.recipes.data.formats import Layout, check_format
+from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, unreadable_error
 
 
 class InputColumns(Columns):
-    """Also accepts each of the encoder's shapes without its second column, the true result."""
+    """Also accepts each of the reader's shapes without the columns of the true result."""
 
-    def __init__(self, options: DataOptions, encoder: Encoder) -> None:
-        # A plain text, which SFT learns whole, asks for nothing.
-        shapes = [shape for shape in encoder.shapes if tuple(shape[0]) != ("text",)]
-        super().__init__(options.columns, shapes, encoder.flatten, options.context, whole_rows=True)
-        bare = {needed[0]: ((needed[0],), optional) for needed, optional in self._shapes}
+    def __init__(self, reader: Reader[Any, Any]) -> None:
+        options, shapes = reader.options, reader.shapes
+        if reader.settings.info.generates:  # A plain text, which is learned whole, asks nothing.
+            shapes = [shape for shape in shapes if "text" not in shape[0]]
+        super().__init__(options.columns, shapes, reader.flatten, options.context, whole_rows=True)
+        bare = {
+            tuple(role for role in needed if role not in reader.truth_roles): optional
+            for needed, optional in self._shapes
+        }
         # Without tags, tokens are only what some tool has made of the text.
-        self._inputs = sorted(bare, key=lambda role: role == "tokens")
-        self._shapes += [bare[role] for role in self._inputs]
+        self._inputs = sorted(bare, key=lambda roles: "tokens" in roles)
+        self._shapes += [(roles, bare[roles]) for roles in self._inputs]
 
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
         flat = super().flatten(record)
@@ -32,13 +37,20 @@ class InputColumns(Columns):
         return flat
 
     def describe(self) -> str:
-        wanted = f"a column named {' or '.join(map(self.name, self._inputs))}"
+        choices = (" and ".join(map(self.name, roles)) for roles in self._inputs)
+        wanted = f"a column named {' or '.join(choices)}"
         context = " and ".join(map(self.name, self.context_roles))
         return f"{wanted}, together with {context}" if context else wanted
 
     def missing_error(self, location: Location) -> DataError:
         remedy = "name yours with --text COLUMN, or with --column ROLE=NAME"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")
+
+
+def check_file(path: Path, layouts: Collection[Layout]) -> None:
+    """Raise DataError unless the file has one of these formats."""
+    if problem := check_format(path, layouts):
+        raise unreadable_error(Location(path.name), problem)
 
 
 def inherit_encoding(path: Path, trained: str | None) -> str | None:
@@ -53,16 +65,10 @@ def inherit_encoding(path: Path, trained: str | None) -> str | None:
 
 
 def read_rows(
-    path: Path, options: DataOptions, encoder: Encoder, columns: Columns, notes: list[str]
+    path: Path, reader: Reader[Any, Any], columns: Columns, notes: list[str]
 ) -> Iterator[Record]:
     """Yield all records, usable or not. Raises DataError if one may have swallowed others."""
-    known = (*EXTENSIONS, *encoder.extensions)
-    if problem := check_format(path, known):
-        raise unreadable_error(Location(path.name), problem)
-    records = encoder.read_file(path, columns, Location(path.name), notes) or read_file(
-        path.parent, path.name, columns, notes, private=False, encoding=options.encoding
-    )
-    for record in records:
+    for record in reader.read_file(path, columns, Location(path.name), notes):
         if isinstance(record.values, DamagedRecord):
             raise DataError(record.values.reason, f"{record.location}: {record.values}")
         yield record

@@ -1,138 +1,124 @@
-"""Finds out what an export was trained for, and how its training read the records.
+"""Finds out how the training of an export read its records.
 
-The model's config gives the recipe and the labels. The columns and lengths are in `RECIPE_FILE`,
-and flags take precedence over it.
+The model's config gives the labels. The columns and lengths are in `RECIPE_FILE`, and flags take
+precedence over it.
 """
 
 import argparse
-import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from pathlib import Path
+from dataclasses import replace
 from typing import Any
 
-from fedtrain.contract import (
-    EVALUATE_ONLY,
-    HEAD_CONFIG_FILE,
-    RECIPE_FILE,
-    RECIPE_OPTIONS,
-    RECIPES,
-    choose_answer_length,
-)
+from fedtrain.cards.export_files import Export, ModelKind, as_dict, read_object
+from fedtrain.contract import RECIPE_FILE, RECIPE_OPTIONS, RECIPES, RecipeInfo
 from fedtrain.errors import ContractError
-from fedtrain.files.adapter_config import BASE_CONFIG_FILE
-from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.log import log
-from fedtrain.recipes.training.settings import Tuning, parse_arguments, read_tuning
+from fedtrain.recipes import catalog
+from fedtrain.recipes.settings import Settings
 
-_ARCHITECTURES = {
-    "TextClassification": ("ForSequenceClassification",),
-    "TokenClassification": ("ForTokenClassification",),
-    "SFT": ("ForCausalLM", "LMHeadModel", "ForConditionalGeneration"),
-}
-_FLAG_ROLES = {
-    "TextClassification": ("text", "label"),
-    "TokenClassification": ("text", "spans"),
-    "SFT": ("prompt", "completion"),
-}
-"""The roles that `--text` and `--label` name."""
 _INPUT_ROLES = {"text", "tokens", "prompt", "messages"}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
-    """What a recipe's constructor needs for an export. `base_digest` is None if it is unknown."""
-
-    recipe: str
-    args: argparse.Namespace
-    tuning: Tuning
-    base_digest: str | None
-
-
-def read_json(path: Path) -> Any:
-    try:
-        return json.loads(path.read_text(encoding="utf-8"))
-    except ValueError as error:
-        raise ContractError("BadModel", f"{path} is not valid JSON") from error
-
-
-def read_settings(export: Path, flags: argparse.Namespace) -> Settings:
+def read_settings(export: Export, flags: argparse.Namespace) -> Settings:
     """Raises ContractError if the model is not a recipe's, or a setting is missing."""
-    is_adapter = (export / CONFIG_FILE).exists()
-    recipe, words = _identify(export, BASE_CONFIG_FILE if is_adapter else "config.json")
-    file = flags.recipe_file or export / RECIPE_FILE
-    stored = read_json(file) if file.exists() else None
-    args = parse_arguments(recipe, [*(stored or {}).get("arguments", ()), *words, EVALUATE_ONLY])
-    args.column = _merge_columns(recipe, args.column, flags)
-    parameters = dict((stored or {}).get("parameters", {}))
-    if stored is None:
-        _require_flags(recipe, dict(args.column), flags)
-        if recipe != "SFT":  # These recipes store their maxLength in the tokenizer.
-            tokenizer = read_json(export / "tokenizer_config.json")
-            parameters["maxLength"] = tokenizer.get("model_max_length")
-    if flags.max_length:
-        parameters["maxLength"] = flags.max_length
-    if not is_adapter:  # Merging has dequantized the weights.
-        parameters.pop("quantization", None)
-    tuning = read_tuning(recipe, {k: v for k, v in parameters.items() if v}, lora=is_adapter)
-    if recipe == "SFT":
-        _set_generation(args, tuning, flags)
+    recipe = _identify(export)
+    info, from_model = RECIPES[recipe], _read_labels(export, RECIPES[recipe])
+    kind = catalog.find_reader(recipe).settings_class
+    settings = kind.parse(export.arguments, {})
+    columns = _merge_columns(info, settings.columns, flags)
+    if export.stored is None:
+        _require_flags(info, dict(columns), flags)
+    # An adapter has the trained head, so its base model needs none.
+    is_adapter = bool(export.adapter)
+    settings = replace(settings, columns=columns, lora=is_adapter, evaluate_only=not is_adapter)
+    settings = settings.with_parameters(_choose_parameters(export, info, flags))
+    if info.generates:
+        from_model |= _choose_generation(export, settings.max_length, flags)
     elif flags.max_new_tokens or flags.system_prompt:
         message = "--max-new-tokens and --system-prompt are for generated text; omit them"
         raise ContractError("BadRecipe", message)
-    return Settings(
-        recipe=recipe,
-        args=args,
-        tuning=replace(tuning, adapter=export if is_adapter else None),
-        base_digest=(stored or {}).get("baseDigest"),
-    )
+    return replace(settings, **from_model)
 
 
-def _identify(export: Path, config_file: str) -> tuple[str, list[str]]:
-    """The recipe that can run the model, and its arguments that follow from the model itself."""
-    if (export / HEAD_CONFIG_FILE).exists():
+def _identify(export: Export) -> str:
+    """The recipe that can run the model."""
+    if export.damaged:
+        raise ContractError("BadModel", f"{export.damaged[0]} is not valid JSON")
+    if export.kind is ModelKind.HEAD:
         remedy = "join it with its base model first: fedtrain export FOLDER OUT --base BASE"
-        raise ContractError("BadModel", f"{export} has only a head; {remedy}")
-    config = read_json(export / config_file) if (export / config_file).exists() else {}
-    is_multi = config.get("problem_type") == "multi_label_classification"
-    words = RECIPE_OPTIONS["multiLabel"].write(is_multi)
-    write_labels = RECIPE_OPTIONS["labels"].write
-    if (export / "labels.json").exists():
-        words += [*write_labels(read_json(export / "labels.json")), "--freeze-base"]
-        return "TextClassification", words
-    architecture = (config.get("architectures") or [""])[0]
-    recipe = next((r for r, ends in _ARCHITECTURES.items() if architecture.endswith(ends)), None)
-    if recipe == "SFT":
-        return recipe, []
-    names = config.get("id2label") or {}
-    labels = [names[at] for at in sorted(names, key=int)]
-    if recipe == "TokenClassification":
-        labels = [name[2:] for name in labels if name.startswith("B-")]
-    if recipe is None or not labels:
-        kinds = "classifies texts, finds entities or generates text, as those of the recipes do"
-        raise ContractError("BadModel", f"predict needs a model of Transformers that {kinds}")
-    return recipe, [*words, *write_labels(labels)]
+        raise ContractError("BadModel", f"{export.folder} has only a head; {remedy}")
+    if export.recipe is None:
+        raise _unknown_model_error()
+    return export.recipe
+
+
+def _unknown_model_error() -> ContractError:
+    kinds = "classifies texts, finds entities or generates text, as those of the recipes do"
+    return ContractError("BadModel", f"predict needs a model of Transformers that {kinds}")
+
+
+def _read_labels(export: Export, info: RecipeInfo) -> dict[str, Any]:
+    """The settings that follow from the outputs of a model with a head."""
+    if "labels" not in info.settings:
+        return {}
+    values: dict[str, Any] = {}
+    if export.kind is ModelKind.FROZEN_CLASSIFIER:
+        labels, values["freeze_base"] = _read_list(export, "labels.json"), True
+    else:
+        names = as_dict(export.config.get("id2label"))
+        labels = [names[at] for at in sorted(names, key=int)]
+    if info.has_tags:
+        labels = [name.removeprefix("B-") for name in labels if name.startswith("B-")]
+    if not labels:
+        raise _unknown_model_error()
+    if "multiLabel" in info.settings:
+        values["multi_label"] = export.is_multi_label
+    return values | {"labels": labels}
+
+
+def _read_list(export: Export, name: str) -> list[str]:
+    try:
+        text = (export.folder / name).read_text(encoding="utf-8")
+        return list(RECIPE_OPTIONS["labels"].read([text]))
+    except ValueError as error:
+        raise ContractError(
+            "BadModel", f"{export.folder / name} is not a list of labels"
+        ) from error
+
+
+def _choose_parameters(
+    export: Export, info: RecipeInfo, flags: argparse.Namespace
+) -> dict[str, Any]:
+    parameters = dict(export.parameters)
+    if export.stored is None and not info.generates:  # The others store it in the tokenizer.
+        tokenizer = read_object(export.folder / "tokenizer_config.json")
+        parameters["maxLength"] = tokenizer.get("model_max_length")
+    if flags.max_length:
+        parameters["maxLength"] = flags.max_length
+    if not export.adapter:  # Merging has dequantized the weights.
+        parameters.pop("quantization", None)
+    return {name: value for name, value in parameters.items() if value}
 
 
 def _merge_columns(
-    recipe: str, stored: Sequence[tuple[str, str]], flags: argparse.Namespace
+    info: RecipeInfo, stored: Sequence[tuple[str, str]], flags: argparse.Namespace
 ) -> list[tuple[str, str]]:
     """The columns of the flags, and those of the training that can be in one table with them."""
-    info, named = RECIPES[recipe], zip(_FLAG_ROLES[recipe], (flags.text, flags.label), strict=True)
+    named = zip(info.main_roles, (flags.text, flags.label), strict=True)
     own = [*flags.column, *((role, name) for role, name in named if name)]
     roles = {role for role, _ in own}
     if "patient" in roles or not info.can_combine(roles):
         raise ContractError("BadRecipe", f"--column: name either {info.describe_columns()}")
     kept = [one for one in stored if one[0] not in roles and info.can_combine({*roles, one[0]})]
-    if recipe == "SFT" and "text" in dict([*kept, *own]):
+    if info.generates and "text" in dict([*kept, *own]):
         message = "the model has learned plain text; name the column with the prompts in --text"
         raise ContractError("BadRecipe", message)
     return [*kept, *own]
 
 
-def _require_flags(recipe: str, columns: Mapping[str, str], flags: argparse.Namespace) -> None:
+def _require_flags(info: RecipeInfo, columns: Mapping[str, str], flags: argparse.Namespace) -> None:
     needed: dict[str, object] = {"--text COLUMN": columns.keys() & _INPUT_ROLES or None}
-    if recipe == "SFT":
+    if info.generates:
         needed["--max-length N"] = flags.max_length
         needed["--max-new-tokens N"] = flags.max_new_tokens
         needed["--system-prompt TEXT ('' for none)"] = flags.system_prompt
@@ -144,10 +130,12 @@ def _require_flags(recipe: str, columns: Mapping[str, str], flags: argparse.Name
         )
 
 
-def _set_generation(args: argparse.Namespace, tuning: Tuning, flags: argparse.Namespace) -> None:
-    if flags.system_prompt is not None:
-        args.system_prompt = flags.system_prompt
-    args.max_new_tokens = flags.max_new_tokens or args.max_new_tokens
-    if args.max_new_tokens is None:
-        args.max_new_tokens = limit = choose_answer_length(None, tuning.max_length)
+def _choose_generation(
+    export: Export, max_length: int, flags: argparse.Namespace
+) -> dict[str, Any]:
+    limit = flags.max_new_tokens or export.choose_answer_length(max_length)
+    if not flags.max_new_tokens and export.get_option("maxNewTokens") is None:
         log(f"the training has no maxNewTokens, so an answer has up to {limit} tokens")
+    if flags.system_prompt is None:
+        return {"max_new_tokens": limit}
+    return {"max_new_tokens": limit, "system_prompt": flags.system_prompt}

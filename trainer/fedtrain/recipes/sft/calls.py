@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from fedtrain.recipes.data.record_types import UnusableRecord, try_record
-from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.tokens import Answer, ChatTokenizer
+from fedtrain.recipes.sft.turns import Turn
 
 
 class CallSpan(NamedTuple):

@@ -1,91 +1,77 @@
-"""Reads a record as a conversation or a text, and returns its tokens."""
+"""Turns a conversation or a text into tokens."""
 
 import functools
+import itertools
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
-from fedtrain.contract import READING
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data import IGNORED, DataOptions, Encoded, Encoder, Row
-from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
-from fedtrain.recipes.data.columns import Columns, Shape
-from fedtrain.recipes.data.encoding import Tokenizer, find_unknown_token
-from fedtrain.recipes.data.exports import warn_of_old_reading
+from fedtrain.recipes.data import IGNORED, Encoded, Encoder, Row
+from fedtrain.recipes.data.cache import split_record
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.encoding import Tokenizer
+from fedtrain.recipes.data.json_files import ANSWER_ROLES
+from fedtrain.recipes.data.reader import Values
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord, try_record
+from fedtrain.recipes.data.remedies import Caution
 from fedtrain.recipes.sft.calls import CallSpan, locate_calls
-from fedtrain.recipes.sft.examples import Example, add_system_prompt, build_example
-from fedtrain.recipes.sft.formats import flatten_record
-from fedtrain.recipes.sft.messages import Turn, forget_ignored
 from fedtrain.recipes.sft.pairs import PairTokenizer
-from fedtrain.recipes.sft.questions import Question, extract_prompt, find_question, pack_extra
+from fedtrain.recipes.sft.questions import (
+    Question,
+    extract_prompt,
+    find_question,
+    has_question,
+    pack_extra,
+)
+from fedtrain.recipes.sft.reader import ExampleReader
 from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.shortening import shorten_prompts
 from fedtrain.recipes.sft.tokens import Answer, ChatTokenizer
-from fedtrain.recipes.sft.unread import check_placeholders, warn_of_missing_tools, warn_of_unread
+from fedtrain.recipes.sft.turns import Example, Turn, add_system_prompt
 
 _EXTRA_LAYOUT = 2
 """Changes with `pack_extra`, so that no older token cache is reused."""
+_HAS_MARKUP = Caution(
+    "has a prompt with tokens of the chat template, which is then applied a second time; remove "
+    "them, or store the whole record as a plain text"
+)
 
 
-class ExampleEncoder(Encoder):
+class ExampleEncoder(Encoder[ExampleReader, Example]):
     """Encodes the records of the SFT recipe. `fedtrain.recipes.sft.questions` reads their `extra`.
 
     Args:
-        system_prompt: The system message of conversations that have none.
         stops: The tokens that may end an answer, as for `ChatTokenizer`.
-        max_new_tokens: The longest answer that an evaluation generates, if it generates any.
-        shorten: Whether a long record loses the middle of its prompt before any of its answer.
         separate_answers: Whether the model has an encoder for prompts, and so learns no plain text.
     """
 
-    # Published data sets often have a column `text` or `prompt` beside the ones that matter.
-    shapes: Sequence[Shape] = (
-        (("messages",), ("system", "tools", "functions")),
-        (("conversations",), ("system", "tools", "functions")),
-        (("prompt", "completion"), ("system", "tools")),
-        (("instruction", "output"), ("input", "system", "history")),
-        (("text",), ()),
-    )
+    chat_class = ChatTokenizer
 
     def __init__(
         self,
+        reader: ExampleReader,
         tokenizer: Tokenizer,
-        options: DataOptions,
-        system_prompt: str | None = None,
         stops: Sequence[int] = (),
         *,
-        max_new_tokens: int | None = None,
-        shorten: bool = False,
         separate_answers: bool = False,
     ) -> None:
-        self._tokenizer, self._shorten = tokenizer, shorten
-        self._max_new_tokens = max_new_tokens or 0
-        self.unknown_token = find_unknown_token(tokenizer)
-        self._options, self._system_prompt = options, system_prompt
-        self._pairs = PairTokenizer(tokenizer, options) if separate_answers else None
-        self._chat = self._pairs or ChatTokenizer(tokenizer, options, stops)
-        self.has_long_texts = not options.began_before_0_5
-        if options.began_before_0_6:
-            self.shapes = [
-                (needed, [role for role in optional if role != "functions"])
-                for needed, optional in self.shapes
-            ]
+        super().__init__(reader, tokenizer)
+        settings = reader.settings
+        self._system_prompt, self._shorten = settings.system_prompt, settings.shorten_prompts
+        self._max_new_tokens = settings.max_new_tokens or 0
+        self._pairs = PairTokenizer(tokenizer, self.options) if separate_answers else None
+        self._chat = self._pairs or self.chat_class(tokenizer, self.options, stops)
         if separate_answers:
-            self.shapes = [shape for shape in self.shapes if "text" not in shape[0]]
-
-    def flatten(self, record: dict[str, object]) -> dict[str, object]:
-        return flatten_record(self._options, record)
+            reader.shapes = [shape for shape in reader.shapes if "text" not in shape[0]]
 
     def describe(self) -> object:
         reading = [self._max_new_tokens, self._shorten]
         return ["SFT", _EXTRA_LAYOUT, self._system_prompt, reading, self._chat.describe()]
 
-    def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
-        return advise_columns(self._options, used, unused)
-
     def rehearse(self) -> None:
-        options = self._options
+        options = self.options
         text = ("word " * options.max_length)[:MAX_RECORD_CHARACTERS]
         chat = (Turn("user", "word"), Turn("assistant", text, learned=True))
         is_text = "text" in options.columns
@@ -105,31 +91,37 @@ class ExampleEncoder(Encoder):
             return str(error)
         return ""
 
-    def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        return self.encode_record(values, columns, ())
-
-    def encode_record(
-        self, values: Mapping[str, object], columns: Columns, unread: Sequence[str]
-    ) -> Encoded:
-        options = self._options
-        example = read_example(values, columns, unread, options)
+    def encode(self, example: Example) -> Encoded:
         if isinstance(example, str):
-            encoded = self._encode_text(example)
-        else:
-            encoded = self.encode_conversation(example)
-        remarks = [*encoded.remarks, *warn_of_missing_tools(example)]
-        if options.began_before_0_6:
-            today = replace(options, reading=READING)
-            now = try_record(read_example, values, columns, unread, today)
-            remarks += self._compare_readings(example, now)
-            example = example if isinstance(now, UnusableRecord) else now
-        return replace(encoded, remarks=remarks, owner_remarks=warn_of_unread(example, unread))
+            return self._encode_text(example)
+        return self._encode_conversation(example)
 
-    def _compare_readings(self, before: Example, now: Example | UnusableRecord) -> Sequence[str]:
-        both = [forget_ignored(one) if isinstance(one, tuple) else one for one in (before, now)]
-        if self._options.began_before_0_5:
-            return warn_of_old_reading(both[0], both[1], "not learn its marked answers", "0.5.0")
-        return warn_of_old_reading(both[0], both[1], "read other calls or another prompt", "0.6.0")
+    def encode_input(self, values: Values, columns: Columns, tested: Encoded | None) -> Encoded:
+        """Asks for an answer to the user's last message. `tested` would not do, because a test
+        falls back on an earlier answer if the last one does not fit."""
+        try:
+            turns = list(self.reader.read_conversation(values, columns))
+        except UnusableRecord:  # The answer may be missing, which only the scores need.
+            asking = {role: one for role, one in values.items() if role not in ANSWER_ROLES}
+            turns = list(self.reader.read_conversation(asking, columns))
+        while turns and turns[-1].role == "assistant":
+            turns.pop()
+        if not any(turn.role == "user" for turn in turns):
+            raise UnusableRecord("the conversation has no message of the user")
+        empty = self.tokenizer.eos_token  # the only answer that every tokenizer knows
+        answer = Turn("assistant", empty, learned=True, tools=turns[-1].tools)
+        encoded = self.encode((*(replace(turn, learned=False) for turn in turns), answer))
+        if not has_question(encoded.to_record()):
+            raise UnusableRecord("the prompt leaves no room for an answer; raise --max-length")
+        return encoded
+
+    def preview(self, record: Mapping[str, Any]) -> Iterator[str]:
+        yield "The first record as the model sees it, which learns [[this part]]:"
+        if self._pairs:
+            yield self.tokenizer.decode(record["input_ids"])
+            yield f"[[{self.tokenizer.decode(record['labels'])}]]"
+        else:
+            yield from (_mark_learned(self.tokenizer, row) for row in split_record(record))
 
     def _encode_text(self, text: str) -> Encoded:
         rows, was_cut = self._chat.encode(text)
@@ -142,26 +134,22 @@ class ExampleEncoder(Encoder):
             extra=pack_extra(None, was_cut=was_cut),
         )
 
-    def encode_conversation(self, turns: tuple[Turn, ...]) -> Encoded:
-        """Like `encode`, for turns of which at least one is learned."""
+    def _encode_conversation(self, turns: tuple[Turn, ...]) -> Encoded:
         whole = add_system_prompt(turns, self._system_prompt)
         kept: Example = whole
         if self._shorten:
-            limit = self._options.max_length
+            limit = self.options.max_length
             measure = self._pairs.encode_prompt if self._pairs else self._chat.encode
-            kept = shorten_prompts(whole, self._tokenizer, measure, limit)
-        rows, was_cut, calls = self._tokenize_turns(kept)
+            kept = shorten_prompts(whole, self.tokenizer, measure, limit)
+        rows, was_cut, calls = self.tokenize_turns(kept)
         remarks = [] if kept == whole else ["lost the middle of its prompt"]
         if self._pairs:
             remarks += self._pairs.check_unknown(kept, rows[0])
         elif any(t in turn.content for turn in turns if turn.role == "user" for t in self._markup):
-            remarks.append(
-                "warning: has a prompt with tokens of the chat template, which is then applied a "
-                "second time; remove them, or store the whole record as a plain text"
-            )
+            remarks.append(_HAS_MARKUP)
         question = self._find_question(whole, kept, rows) if self._max_new_tokens else None
         # An answer of its own is tested whole, even if its prompt was cut.
-        is_whole = self._pairs and rows[0].labels[-1] == self._tokenizer.eos_token_id
+        is_whole = self._pairs and rows[0].labels[-1] == self.tokenizer.eos_token_id
         if was_cut and not is_whole:
             remarks.append("lost the end of its answer")
         return Encoded(
@@ -175,10 +163,10 @@ class ExampleEncoder(Encoder):
             test_remarks=self._check_length(question.expected) if question else (),
         )
 
-    def _tokenize_turns(self, turns: Example) -> tuple[list[Row], bool, list[CallSpan]]:
-        """Also returns the calls to score. A training keeps the metrics that it began with."""
+    def tokenize_turns(self, turns: Example) -> tuple[list[Row], bool, list[CallSpan]]:
+        """Also returns the calls to score."""
         chat = self._chat
-        if isinstance(chat, PairTokenizer) or self._options.began_before_0_6:
+        if isinstance(chat, PairTokenizer):
             return *chat.encode(turns), []
         assert not isinstance(turns, str)
         answers: list[Answer] = []
@@ -190,7 +178,7 @@ class ExampleEncoder(Encoder):
         """The special tokens with which the template begins and ends an answer."""
         assert isinstance(self._chat, ChatTokenizer)
         frame = self._chat.template.frame
-        added = self._tokenizer.added_tokens_decoder.values()
+        added = self.tokenizer.added_tokens_decoder.values()
         special = (token.content for token in added if token.special and token.content.strip())
         written = frame.cue + frame.ending if self._chat.template.source else ""
         return [token for token in special if token in written and not frame.is_marker(token)]
@@ -211,16 +199,16 @@ class ExampleEncoder(Encoder):
             return turns[-1].content
         assert isinstance(self._chat, ChatTokenizer)
         text, _ = self._chat.write_answer(turns, self._chat.template.render_prompt(turns[:-1]))
-        return self._replies.decode(self._tokenizer.encode(text, add_special_tokens=False))
+        return self._replies.decode(self.tokenizer.encode(text, add_special_tokens=False))
 
     @functools.cached_property
     def _replies(self) -> ReplyDecoder:
         assert isinstance(self._chat, ChatTokenizer)
-        return ReplyDecoder(self._tokenizer, self._chat.template.frame)
+        return ReplyDecoder(self.tokenizer, self._chat.template.frame)
 
     def _shorten_question(self, example: Example) -> list[int]:
         """The prompt, shortened as if its answer had `max_new_tokens` tokens."""
-        limit = self._options.max_length
+        limit = self.options.max_length
 
         def measure(candidate: Example) -> tuple[list[Row], bool]:
             prompt = extract_prompt(self._chat.encode(candidate)[0])
@@ -228,55 +216,24 @@ class ExampleEncoder(Encoder):
             row = Row(prompt + answer, [IGNORED] * len(prompt) + answer)
             return [row], len(answer) < self._max_new_tokens
 
-        asked = shorten_prompts(example, self._tokenizer, measure, limit)
+        asked = shorten_prompts(example, self.tokenizer, measure, limit)
         return extract_prompt(self._chat.encode(asked)[0])
 
     def _check_length(self, expected: str) -> list[str]:
-        text, limit = expected.removesuffix(self._tokenizer.eos_token), self._max_new_tokens
-        if len(self._tokenizer.encode(text, add_special_tokens=False, verbose=False)) <= limit:
+        text, limit = expected.removesuffix(self.tokenizer.eos_token), self._max_new_tokens
+        if len(self.tokenizer.encode(text, add_special_tokens=False, verbose=False)) <= limit:
             return []
         return [f"has an answer longer than maxNewTokens {limit}, which limits its scores"]
 
 
-def read_example(
-    values: Mapping[str, object], columns: Columns, unread: Sequence[str], options: DataOptions
-) -> Example:
-    """`build_example` for a record that also has the `unread` columns. Raises UnusableRecord."""
-    example = build_example(values, columns, options)
-    if not options.began_before_0_6:
-        check_placeholders(example, unread)
-    return example
-
-
-def advise_columns(
-    options: DataOptions, used: Sequence[str], unused: Sequence[str]
-) -> Iterator[str]:
-    """See `Encoder.advise`."""
-    if "system" in used:
-        yield (
-            "column system is the system prompt of its record; it is ignored if you name the "
-            "others in recipe.data.columns"
-        )
-    # This is no error, because a training that began with an earlier version must resume.
-    labels = [name for name in unused if name in LABEL_NAMES]
-    if labels and "text" in used and "text" not in options.columns:
-        yield (
-            f"warning: the model learns plain text and never sees column {labels[0]}; to "
-            "predict that column, use the recipe TextClassification, or set "
-            f"recipe.data.columns to {{prompt: text, completion: {labels[0]}}}"
-        )
-    if "label" in unused and "text" not in used:
-        yield (
-            "warning: every answer is learned, whatever column label says; if it rates the "
-            "answers, remove the bad ones"
-        )
-    if not {"messages", "conversations"} & set(used):
-        yield from advise_context(unused)
-    if "history" in unused and "text" not in used:
-        yield (
-            "warning: the model does not see column history, which is read only beside "
-            "instruction and output, and only if you name no columns"
-        )
+def _mark_learned(tokenizer: Tokenizer, row: Mapping[str, Any]) -> str:
+    tokens, text = zip(row["input_ids"], row["labels"], strict=True), ""
+    for is_learned, run in itertools.groupby(tokens, key=lambda pair: pair[1] != IGNORED):
+        if is_learned:
+            text += f"[[{tokenizer.decode([label for _, label in run])}]]"
+        else:
+            text += tokenizer.decode([token for token, _ in run])
+    return text
 
 
 def _list_content(turn: Turn) -> list[str]:

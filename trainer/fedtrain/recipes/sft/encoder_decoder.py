@@ -3,23 +3,22 @@
 A row's ids are the prompt, and its labels are the answer, which has a length of its own.
 """
 
-import argparse
 from typing import Any
 
 from torch.nn import functional
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.batches import Batch
-from fedtrain.recipes.training.settings import Tuning
-from fedtrain.recipes.training.stored_model import read_global_config
+from fedtrain.recipes.training.context import TaskContext
 
 MODEL_TYPES = ("t5", "mt5", "umt5", "bart", "pegasus")
 """Those whose loss a test compares with Transformers' own. Others, such as mBART and NLLB, need
 language tokens, start their decoder in another way, or add terms to the loss."""
 
 
-def check_encoder_decoder(config: Any, args: argparse.Namespace, tuning: Tuning) -> None:
+def check_encoder_decoder(config: Any, settings: Settings, context: TaskContext) -> None:
     """Raise ContractError if the recipe cannot train this model, or not with these settings."""
     kind = config.model_type
     if kind not in MODEL_TYPES:
@@ -31,16 +30,16 @@ def check_encoder_decoder(config: Any, args: argparse.Namespace, tuning: Tuning)
     if getattr(config, "decoder_start_token_id", None) not in range(config.vocab_size):
         message = "model.base has no valid decoder_start_token_id; set it in config.json"
         raise ContractError("ModelUnsupported", message)
-    if read_global_config().get("is_encoder_decoder") is False:
+    if context.read_global_config().get("is_encoder_decoder") is False:
         raise ContractError(
             "ModelUnsupported",
             f"the global model is a {kind} model without its encoder, which versions before 0.4.0 "
             "left out by mistake; start a new training from model.base",
         )
-    if tuning.packing:
+    if settings.packing:
         message = f"packing: does not work with an encoder-decoder model such as {kind}; remove it"
         raise ContractError("BadParameter", message)
-    if "text" in dict(args.column):
+    if "text" in dict(settings.columns):
         raise ContractError(
             "BadParameter",
             f"recipe.data.columns.text: an encoder-decoder model such as {kind} cannot learn plain "

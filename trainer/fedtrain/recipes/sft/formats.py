@@ -37,11 +37,9 @@ def refuse_format(cause: str) -> WrongFormat:
 
 
 def flatten_record(options: DataOptions, record: Members) -> Members:
-    """See `Encoder.flatten`."""
-    if not options.began_before_0_4 and is_from_prodigy(record):
-        return _leave_out_rejected(options, record)
-    if options.began_before_0_5:
-        return record
+    """See `Reader.flatten`."""
+    if is_from_prodigy(record):
+        return leave_out_rejected(options, record)
     answers = _name_columns(options, _CONVERSATION_ROLES) & record.keys()
     taken = set(map(normalize_name, [*options.columns.values(), *options.context]))
     ratings = [name for name in _RATINGS if name in record and name not in taken]
@@ -75,7 +73,7 @@ def _name_columns(options: DataOptions, roles: tuple[str, ...]) -> set[str]:
     return named - set(map(normalize_name, others))
 
 
-def _leave_out_rejected(options: DataOptions, record: Members) -> Members:
+def leave_out_rejected(options: DataOptions, record: Members) -> Members:
     learned = _name_columns(options, _LEARNED_ROLES)
     left_out = judge_prodigy_answer(record["answer"], is_learned="answer" in learned)
     is_taken = "answer" not in learned and "answer" in map(normalize_name, options.columns.values())

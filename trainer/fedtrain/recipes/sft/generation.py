@@ -16,9 +16,9 @@ from transformers.cache_utils import Cache
 from transformers.modeling_outputs import BaseModelOutput
 
 from fedtrain.recipes.sft.stop_tokens import list_stops
+from fedtrain.recipes.training.batches import find_best_cut
 from fedtrain.recipes.training.loading import limit_length
 from fedtrain.recipes.training.memory import count_free_bytes
-from fedtrain.supervisor.task_reader import read_task, runs_local_only
 
 Ids = Sequence[int]
 Inputs = dict[str, Any]
@@ -33,17 +33,18 @@ class Generator:
     The caller puts the model on its device and in evaluation mode, and chooses autocast.
 
     Args:
+        stops_early: Whether a row ends at its stop token. With a budget it must not, because
+            crafted weights could reveal a record through the task's time.
         first_token: A token with which a decoder begins each answer, and which it may not repeat.
             Untuned, BART would write nothing else.
     """
 
-    def __init__(self, model: Any, max_new_tokens: int, *, first_token: int | None = None) -> None:
-        self._model, self._limit = model, max_new_tokens
+    def __init__(
+        self, model: Any, max_new_tokens: int, *, stops_early: bool, first_token: int | None = None
+    ) -> None:
+        self._model, self._limit, self._stops_early = model, max_new_tokens, stops_early
         self._given = [] if first_token is None else [first_token]
         self._stops = set(list_stops(model))
-        # With a budget, crafted weights could otherwise reveal a record through the task's time.
-        task = read_task()
-        self._stops_early = not runs_local_only() and (task is None or task.budget is None)
         self._has_encoder = bool(model.config.is_encoder_decoder)
         base = model.get_base_model() if hasattr(model, "get_base_model") else model
         self._arguments = inspect.signature(base.forward).parameters
@@ -71,12 +72,10 @@ class Generator:
             rows = min(size or math.inf, max(1, tokens // (width + self._limit)))
             batch = order[: int(rows)]
             # A few long prompts get a batch of their own, if that saves the others enough padding.
-            saved, end = max(
-                ((width - len(prompts[row])) * (len(batch) - at), at)
-                for at, row in enumerate(batch)
-            )
-            if self._model.device.type == "cpu" and saved > _PADDING_PER_PASS * self._limit:
-                batch = batch[:end]
+            cut = find_best_cut([len(prompts[row]) for row in batch])
+            is_cpu = self._model.device.type == "cpu"
+            if is_cpu and cut.saved_tokens > _PADDING_PER_PASS * self._limit:
+                batch = batch[: cut.position]
             # Padding must neither move a decoder's positions nor take up an answer's room.
             can_pad = "position_ids" in self._arguments and self._find_room(width) == self._limit
             if not (can_pad or self._has_encoder):

@@ -5,6 +5,7 @@ a step. A hook drops the positions of prompts and padding just before that layer
 forward pass still runs, so whatever it does to its logits afterwards (scaling, capping) is kept.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -17,6 +18,9 @@ from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.loading import get_compute_dtype
 
 _INPUTS = {"input_ids", "attention_mask", "position_ids", "decoder_input_ids", "cache"}
+
+Criterion = Callable[[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]
+"""A function like `score_logits`."""
 
 
 def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, torch.Tensor]:

@@ -5,7 +5,7 @@ names than those of the class that the checkpoint declares. Servers load the dec
 would not find the layers of such an adapter.
 """
 
-from pathlib import Path
+from collections.abc import Collection
 from typing import Any
 
 from transformers import AutoModelForCausalLM, AutoModelForImageTextToText, AutoModelForSeq2SeqLM
@@ -17,15 +17,14 @@ from transformers.models.auto.modeling_auto import (
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.files.model_config import parse_object
 from fedtrain.files.tensorfile import read_text
-from fedtrain.recipes.training.stored_model import read_global_config
+from fedtrain.recipes.training.context import TaskContext
 
 
-def choose_class(config: Any, adapter: Path | None, *, old: bool) -> Any:
+def choose_class(config: Any, trained: Collection[object]) -> Any:
     """The auto class for the base model that has `config`.
 
     Args:
-        adapter: An exported adapter that will be loaded, if any.
-        old: Whether the training began before 0.5.0.
+        trained: The result of `list_trained_classes`.
     """
     if config.is_encoder_decoder:
         return AutoModelForSeq2SeqLM
@@ -34,15 +33,16 @@ def choose_class(config: Any, adapter: Path | None, *, old: bool) -> Any:
         return AutoModelForCausalLM
     text_only = MODEL_FOR_CAUSAL_LM_MAPPING_NAMES.get(config.model_type)
     # A new training may continue a model that an earlier version has trained as the text model.
-    if text_only and (old or text_only in _list_trained_classes(adapter)):
+    if text_only and text_only in trained:
         return AutoModelForCausalLM
     return AutoModelForImageTextToText
 
 
-def _list_trained_classes(adapter: Path | None) -> list[object]:
-    if adapter is None:
-        trained = read_global_config()
+def list_trained_classes(context: TaskContext) -> list[object]:
+    """The names of the classes as which the global model or the exported adapter was trained."""
+    if context.adapter is None:
+        trained = context.read_global_config()
     else:
-        trained = parse_object(read_text(adapter / BASE_CONFIG_FILE))
+        trained = parse_object(read_text(context.adapter / BASE_CONFIG_FILE))
     names = trained.get("architectures")
     return names if isinstance(names, list) else []

@@ -3,9 +3,8 @@
 from fedtrain.recipes.data import DataOptions, Row
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer, find_unknown_token
 from fedtrain.recipes.data.record_types import UnusableRecord, Unwritable
-from fedtrain.recipes.sft.examples import Example
-from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.tokens import check_vocabulary
+from fedtrain.recipes.sft.turns import Example, Turn
 
 _REMEDY = (
     "replace the characters that it lacks (for T5, these include { } < ~ ^, emoji and Chinese), "

@@ -14,7 +14,7 @@ from torch.utils.checkpoint import checkpoint
 
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
-from fedtrain.recipes.sft.logits import find_targets, score_logits, select_inputs
+from fedtrain.recipes.sft.logits import Criterion, find_targets, select_inputs
 from fedtrain.recipes.training.batches import Batch
 
 _LOGITS_PER_PIECE = 1 << 26
@@ -49,8 +49,8 @@ class Pieces:
     adjustment: Adjustment
     tokens: int
 
-    def score(self, wrapped: Any, batch: Batch) -> tuple[Tensor, Tensor]:
-        """The result of `score_logits` for the learned tokens; `wrapped` is `model`, or its DDP."""
+    def score(self, wrapped: Any, batch: Batch, criterion: Criterion) -> tuple[Tensor, Tensor]:
+        """The result of `criterion` for the learned tokens; `wrapped` is `model`, or its DDP."""
         labels = find_targets(batch)
         learned = labels != IGNORED
         targets = torch.split(labels[learned], self.tokens)
@@ -58,7 +58,7 @@ class Pieces:
 
         def score_states(_: Any, given: tuple[Tensor]) -> Tensor:
             for piece in zip(torch.split(given[0][learned], self.tokens), targets, strict=True):
-                scores.append(checkpoint(self._score_piece, *piece, use_reentrant=False))
+                scores.append(checkpoint(self._score_piece, criterion, *piece, use_reentrant=False))
             return given[0][:1, :0]  # the model continues with the logits of no token
 
         def return_scores(*_: Any) -> tuple[Tensor, ...]:
@@ -72,9 +72,11 @@ class Pieces:
             losses, wrong = wrapped(**select_inputs(batch), use_cache=False)
         return losses, wrong
 
-    def _score_piece(self, states: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
+    def _score_piece(
+        self, criterion: Criterion, states: Tensor, targets: Tensor
+    ) -> tuple[Tensor, Tensor]:
         logits = self.head.forward(states[None])[0]  # calling the layer would run the hook again
-        return score_logits(self.adjustment.apply(logits.float()), targets)
+        return criterion(self.adjustment.apply(logits.float()), targets)
 
 
 def plan_pieces(model: Any, head: Any) -> Pieces | None:

@@ -13,12 +13,12 @@ from transformers import DynamicCache
 
 from fedtrain.distributed.collective import get_rank
 from fedtrain.log import log
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.sft.logits import shift_labels
 from fedtrain.recipes.sft.prefix import find_sharing_obstacle
 from fedtrain.recipes.training.batches import Batch
 from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.packing import has_prefix
-from fedtrain.recipes.training.settings import Tuning
 
 _KEY_MULTIPLE = 4
 """With other numbers of keys, `BatchInvariance` would multiply head by head."""
@@ -63,11 +63,11 @@ class PrefixCache(DynamicCache):
         }
 
 
-def can_cache(model: Any, tokens: Sequence[int], tuning: Tuning) -> bool:
+def can_cache(model: Any, tokens: Sequence[int], settings: Settings) -> bool:
     """Whether private passes can take the prefix `tokens` from a cache; the log says why not."""
-    length = limit_length(model, tuning.max_length)
+    length = limit_length(model, settings.max_length)
     obstacle = find_sharing_obstacle(model, length, training=True)
-    if tuning.gradient_checkpointing:  # Transformers then ignores a cache
+    if settings.gradient_checkpointing:  # Transformers then ignores a cache
         obstacle = obstacle or "gradientCheckpointing is set"
     if not 0 < len(tokens) < length - 1 or max(tokens) >= count_vocabulary(model):
         obstacle = obstacle or "the system prompt and the template give no usable prefix"

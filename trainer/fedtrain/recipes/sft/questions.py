@@ -11,8 +11,7 @@ from typing import Any
 from fedtrain.recipes.data import IGNORED, Row
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.calls import CallSpan
-from fedtrain.recipes.sft.examples import Example
-from fedtrain.recipes.sft.messages import Turn
+from fedtrain.recipes.sft.turns import Example, Turn
 
 
 @dataclass(frozen=True, slots=True)

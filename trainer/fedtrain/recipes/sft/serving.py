@@ -3,24 +3,26 @@
 import json
 from collections.abc import Sequence
 
-from fedtrain.contract import SERVING_FILE, Role
+from fedtrain.contract import SERVING_FILE
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.sft.stop_tokens import make_up_answers
 from fedtrain.recipes.sft.template import write_plain_template
 from fedtrain.recipes.sft.thinking import find_default_thinking, switch_thinking_on
-from fedtrain.recipes.training.stored_model import read_global_file
-from fedtrain.supervisor.task_reader import read_task
+from fedtrain.recipes.training.context import TaskContext
 
 _TEMPLATE_FILE = "chat_template.jinja"
 
 
-def create_serving_files(tokenizer: Tokenizer, stops: Sequence[int]) -> dict[str, str]:
+def create_serving_files(
+    tokenizer: Tokenizer, stops: Sequence[int], context: TaskContext
+) -> dict[str, str]:
     """The plain format as a template if there is no other, and the facts for the model card."""
     files = {}
     if not tokenizer.chat_template:
-        template, task = write_plain_template(tokenizer), read_task()
+        template = write_plain_template(tokenizer)
         # A task is refused if the global model lacks its template, as those before 0.6.0 do.
-        if task is None or task.role is Role.INIT or read_global_file(_TEMPLATE_FILE) == template:
+        is_new = context.task is None or context.is_initial
+        if is_new or context.read_global_file(_TEMPLATE_FILE) == template:
             files[_TEMPLATE_FILE] = template
     facts: dict[str, object] = {}
     if (thinks := find_default_thinking(tokenizer)) is not None:

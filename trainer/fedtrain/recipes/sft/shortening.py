@@ -11,8 +11,7 @@ from dataclasses import replace
 from fedtrain.recipes.data import IGNORED, Row
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.examples import Example
-from fedtrain.recipes.sft.messages import Turn
+from fedtrain.recipes.sft.turns import Example, Turn
 
 GAP = " ... "
 _KEPT_SHARE = 0.25

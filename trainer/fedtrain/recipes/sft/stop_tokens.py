@@ -20,11 +20,11 @@ from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord, try_record
-from fedtrain.recipes.sft.messages import Turn
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.sft.template import MADE_UP_CONVERSATIONS
 from fedtrain.recipes.sft.tokens import ChatTokenizer
-from fedtrain.recipes.training.settings import Tuning
-from fedtrain.recipes.training.stored_model import read_global_file
+from fedtrain.recipes.sft.turns import Turn
+from fedtrain.recipes.training.context import TaskContext
 
 _TWINS = 0.999
 """The cosine above which the output layer cannot tell two tokens apart. For `<|im_end|>` and its
@@ -63,7 +63,7 @@ def make_up_answers(tokenizer: Tokenizer, stops: Sequence[int]) -> list[tuple[st
 
 
 def choose_trained_rows(
-    model: Any, tokenizer: Tokenizer, tuning: Tuning, stops: Sequence[int]
+    model: Any, tokenizer: Tokenizer, settings: Settings, context: TaskContext, stops: Sequence[int]
 ) -> dict[str, list[int]] | None:
     """PEFT's `trainable_token_indices` for the tokens that answers need and the model never saw.
 
@@ -73,11 +73,11 @@ def choose_trained_rows(
     inputs, head = model.get_input_embeddings(), model.get_output_embeddings()
     layers = [inputs, head] if inputs.weight is head.weight else [head]
     names = {module: name for name, module in model.named_modules()}
-    targets = tuple(f".{target}" for target in tuning.target_modules)
+    targets = tuple(f".{target}" for target in settings.target_modules)
     if any(f".{names[layer]}".endswith(targets) for layer in layers):
         return None  # LoRA trains the whole layer.
     needed = _list_unlearned(head.weight, tokenizer, stops)
-    rows = _keep_initial_rows(needed)
+    rows = _keep_initial_rows(needed, context)
     for number in needed:
         is_eos = number == tokenizer.eos_token_id
         token = f"{'EOS token' if is_eos else 'token'} {tokenizer.convert_ids_to_tokens(number)}"
@@ -105,18 +105,19 @@ def _list_unlearned(weight: torch.Tensor, tokenizer: Tokenizer, stops: Sequence[
     return eos + [number for number in markers if number not in (*trained, *eos)]
 
 
-def _keep_initial_rows(needed: list[int]) -> list[int]:
+def _keep_initial_rows(needed: list[int], context: TaskContext) -> list[int]:
     """A training keeps the rows of its initial model, if it has one already.
 
     `READING` cannot tell which those are, because `model.from` states the current one for an
     adapter that an earlier version has made.
     """
-    schema = read_global_file(SCHEMA_FILE)
+    schema = context.read_global_file(SCHEMA_FILE)
     if schema is None:
         return needed
     if "trainable_tokens" not in schema:  # PEFT's name for the tensor of the rows
         return []
-    stored = parse_object(read_global_file(CONFIG_FILE) or "").get("trainable_token_indices")
+    config = parse_object(context.read_global_file(CONFIG_FILE) or "")
+    stored = config.get("trainable_token_indices")
     if isinstance(stored, dict):
         stored = next(iter(stored.values()), None)
     return stored if isinstance(stored, list) else needed

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.messages import Call, Turn, write_message
+from fedtrain.recipes.sft.turns import Call, Turn, write_message
 
 _SYSTEM = Turn("system", "MadeUpRule")
 _QUESTION = Turn("user", "MadeUpQuestion")

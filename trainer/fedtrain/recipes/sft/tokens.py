@@ -9,9 +9,8 @@ from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Row, remedies
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord
-from fedtrain.recipes.sft.examples import Example
-from fedtrain.recipes.sft.messages import Turn
 from fedtrain.recipes.sft.template import ChatTemplate, find_bos
+from fedtrain.recipes.sft.turns import Example, Turn
 
 Tokens = tuple[list[int], list[int]]  # the ids of a sequence, and their labels
 
@@ -102,10 +101,7 @@ class ChatTokenizer:
         """
         limit, size = self._options.max_length, self._options.vocabulary_size
         if isinstance(example, str):
-            whole = self._encode_text(example)
-            sequences, was_cut = [(whole, whole)], False
-            if not self._options.began_before_0_5:
-                sequences = self._cut_windows(whole)
+            sequences, was_cut = self.cut_windows(self._encode_text(example)), False
         else:
             sequences, was_cut = self._encode_conversation(
                 example, [] if answers is None else answers
@@ -130,7 +126,7 @@ class ChatTokenizer:
         ids = self._add_bos(list(itertools.chain.from_iterable(parts)))
         return ids if has_stop else [*ids, next(iter(self._stops))]
 
-    def _cut_windows(self, ids: list[int]) -> list[Tokens]:
+    def cut_windows(self, ids: list[int]) -> list[Tokens]:
         """A later window begins with BOS, and with the token from which its first one follows."""
         limit = self._options.max_length
         bos = self._bos if len(self._bos) + 1 < limit else []

@@ -9,7 +9,8 @@ from collections.abc import Sequence
 
 from fedtrain.recipes.data.column_report import MAX_NAME_LENGTH, quote_name
 from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.examples import Example
+from fedtrain.recipes.data.remedies import Caution
+from fedtrain.recipes.sft.turns import Example
 
 # These match the normal form of a name, in which `imageUrl` has become one word.
 _MEDIA = re.compile(r"image|\b(img|picture|photo|video|audio)")
@@ -27,15 +28,17 @@ _QWEN_IMAGE = re.compile(r"Picture \d+: ?<img>")
 
 def warn_of_unread(example: Example, columns: Sequence[str]) -> list[str]:
     """The warnings for a record whose unread `columns` have these normalized names."""
-    warnings = [
-        f"warning: has a conversation with the key {_quote(key)}, which is ignored; move "
-        "what the model needs into the content, and if it marks a bad answer, use weight 0"
+    warnings: list[str] = [
+        Caution(
+            f"has a conversation with the key {_quote(key)}, which is ignored; move what the "
+            "model needs into the content, and if it marks a bad answer, use weight 0"
+        )
         for key in _list_ignored_keys(example)
     ]
     for name in columns:
         remedy = next((text for kind, text in _REMEDIES.items() if kind.search(name)), None)
         if remedy:
-            warnings.append(f"warning: has the column {_quote(name)}, which is ignored; {remedy}")
+            warnings.append(Caution(f"has the column {_quote(name)}, which is ignored; {remedy}"))
     return warnings
 
 
@@ -47,10 +50,8 @@ def warn_of_missing_tools(example: Example) -> list[str]:
     names = (call.name for turn in example for call in turn.calls)
     if all(any(name in prompt for prompt in prompts) for name in names):
         return []
-    return [
-        "warning: calls a tool but offers none, whereas a server shows the tools to the model; "
-        "list them in a column tools"
-    ]
+    problem = "calls a tool but offers none, whereas a server shows the tools to the model"
+    return [Caution(f"{problem}; list them in a column tools")]
 
 
 def check_placeholders(example: Example, columns: Sequence[str]) -> None:

@@ -9,23 +9,20 @@ from pathlib import Path
 
 from fedtrain.common import installation
 from fedtrain.contract import splitting
-from fedtrain.recipes.data import DataOptions, files
+from fedtrain.recipes.data import DataOptions, formats
 from fedtrain.recipes.data.decoding import describe_recognized, recognize_encoding
 from fedtrain.recipes.splitting import discovery
 from fedtrain.recipes.splitting.answer import answer_request
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.folders import Splitter
-from fedtrain.recipes.token_classification import conll
 
 
 def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResult:
     """Write the data, and the keys of a rehearsal, to `folder`. Raises SplitError."""
-    known = (*files.EXTENSIONS, *conll.EXTENSIONS)
     for name in (request.file, *request.test_files):
-        extension = Path(name).suffix.lower()
-        if problem := files.check_format(Path(name), known):
+        if problem := formats.check_format(Path(name), tuple(formats.Layout)):
             raise SplitError(f"{name}: {problem}")
-        if missing := installation.describe_missing(name, *files.LIBRARIES.get(extension, ())):
+        if missing := installation.describe_missing(name, *formats.list_libraries(Path(name))):
             raise SplitError(missing)
     notes: list[str] = []
     options = DataOptions(

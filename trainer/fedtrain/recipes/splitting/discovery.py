@@ -11,19 +11,11 @@ from fedtrain.contract.splitting import SplitRequest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.columns import normalize_name
-from fedtrain.recipes.data.compression import get_format
+from fedtrain.recipes.data.formats import Layout, get_format
 from fedtrain.recipes.data.labels import UnknownLabel
+from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
-from fedtrain.recipes.splitting.readers import (
-    ClassificationReader,
-    ColumnMissingError,
-    Content,
-    GenerationReader,
-    PlainTextReader,
-    Reader,
-    TaggingReader,
-)
-from fedtrain.recipes.token_classification import conll
+from fedtrain.recipes.splitting.readers import ColumnMissingError, ContentReader, open_reader
 
 SAMPLE = 1000
 """The number of records at the top of a file that decide whether it has entities."""
@@ -43,27 +35,42 @@ class SplitError(Exception):
     """The file and the flags do not make a training."""
 
 
-def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
+def open_classifier(options: DataOptions, *, multi_label: bool = False) -> ContentReader:
+    return open_reader("TextClassification", options, multi_label=multi_label)
+
+
+def open_tagger(options: DataOptions) -> ContentReader:
+    return open_reader("TokenClassification", options)
+
+
+def open_generator(options: DataOptions, *, plain_text: bool = False) -> ContentReader:
+    """A reader of only conversations, or of only plain texts."""
+    own = open_reader("SFT", options).own
+    own.shapes = [shape for shape in own.shapes if ("text" in shape[0]) == plain_text]
+    return ContentReader(own)
+
+
+def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
     """The reader that the flags ask for, or else the first that fits the file."""
     roles, path = set(options.columns) - {"patient"}, Path(request.file)
     if request.is_plain_text:
-        return PlainTextReader(options)
+        return open_generator(options, plain_text=True)
     if roles & {"prompt", "completion"}:
-        return GenerationReader(options)
-    if roles & {"spans", "tokens", "tags"} or get_format(path) in conll.EXTENSIONS:
-        return TaggingReader(options)
+        return open_generator(options)
+    if roles & {"spans", "tokens", "tags"} or get_format(path).layout is Layout.CONLL:
+        return open_tagger(options)
     # Annotation tools write spans into a column called label.
     as_spans = {"spans" if role == "label" else role: n for role, n in options.columns.items()}
-    tagging = TaggingReader(replace(options, columns=as_spans))
+    tagging = open_tagger(replace(options, columns=as_spans))
     if not options.context and _has_entities(tagging, path):
         return tagging
     if roles == {"text"}:
-        _check_label_column(ClassificationReader(options), path)
+        _check_label_column(open_classifier(options), path)
     if roles:
-        return ClassificationReader(options)
+        return open_classifier(options)
     missing = []
-    last = [] if get_format(path) in conll.SHARED_EXTENSIONS else [tagging]
-    for reader in (ClassificationReader(options), GenerationReader(options), *last):
+    last = [] if get_format(path).may_be_conll else [tagging]
+    for reader in (open_classifier(options), open_generator(options), *last):
         try:
             # A JSON record without the columns is only unusable, unless all are like it.
             records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
@@ -75,20 +82,20 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> Reader:
             if error.reason != "ColumnMissing":
                 raise
             missing.append(str(error))
-    if _has_only_text(plain := PlainTextReader(options), path):
+    if _has_only_text(plain := open_generator(options, plain_text=True), path):
         return plain
     cause = missing[0] if missing else f"{path.name} begins with no usable record"
     raise SplitError(f"{cause}; {_FLAGS}")
 
 
-def _check_label_column(reader: Reader, path: Path) -> None:
+def _check_label_column(reader: ContentReader, path: Path) -> None:
     try:
         list(itertools.islice(reader.list_records(path, []), SAMPLE))
     except ColumnMissingError as error:
         raise SplitError(f"{error}; {_FLAGS}") from None
 
 
-def _has_only_text(reader: Reader, path: Path) -> bool:
+def _has_only_text(reader: ContentReader, path: Path) -> bool:
     """Whether a file is a document, or has the column `text` and none that could have labels."""
     try:
         records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
@@ -99,7 +106,7 @@ def _has_only_text(reader: Reader, path: Path) -> bool:
     return {normalize_name(name) for record in records for name in record.names} == {"text"}
 
 
-def _has_entities(reader: Reader, path: Path) -> bool:
+def _has_entities(reader: ContentReader, path: Path) -> bool:
     """Any TSV file passes for CoNLL, but only real tags leave some words outside of entities."""
     search = _LabelSearch(reader, MOST_KINDS)
     try:
@@ -115,13 +122,13 @@ def _count_visible(text: str) -> int:
     return len("".join(text.split()))
 
 
-def find_labels(reader: Reader, request: SplitRequest) -> Reader:
+def find_labels(reader: ContentReader, request: SplitRequest) -> ContentReader:
     """A reader with the labels of the flag or else of the files, which knows whether a record may
     have several. Raises SplitError if a column has too many values to be labels."""
-    is_classifier = isinstance(reader, ClassificationReader)
+    is_classifier = "multiLabel" in reader.info.settings
     if request.multi_label and not is_classifier:
         raise SplitError("--multi-label is only for a column of labels; add --label")
-    if isinstance(reader, GenerationReader):
+    if "labels" not in reader.info.settings:
         if request.labels:
             raise SplitError("--labels is not for a language model; remove it")
         return reader
@@ -140,7 +147,7 @@ def find_labels(reader: Reader, request: SplitRequest) -> Reader:
 class _LabelSearch:
     """Reads records, and adds each label that the reader misses, up to `limit`; 0 adds none."""
 
-    def __init__(self, reader: Reader, limit: int) -> None:
+    def __init__(self, reader: ContentReader, limit: int) -> None:
         self.reader, self._limit, self._count = reader, limit, 0
 
     def read(self, record: Record) -> Content | UnusableRecord:
@@ -172,7 +179,7 @@ class _LabelSearch:
 
     def _name_label(self, word: str) -> str:
         word = word.strip()
-        if isinstance(self.reader, TaggingReader) and word.upper() in set("BIESLUM"):
+        if self.reader.info.has_tags and word.upper() in set("BIESLUM"):
             return UNNAMED_KIND
         return re.sub(r"^(-?[0-9]+)\.0+$", r"\1", word)
 
@@ -182,7 +189,7 @@ class _LabelSearch:
 
     def _has_combination(self) -> bool:
         """Whether a value that passed for a label is a list of others, such as `fees;cards`."""
-        blank = ClassificationReader(replace(self.reader.options, columns={}), multi_label=True)
+        blank = open_classifier(replace(self.reader.options, columns={}), multi_label=True)
         cells = {
             label: Record(Location(""), {"text": "text", "label": label})
             for label in self.reader.labels

@@ -13,6 +13,7 @@ from typing import TextIO
 
 from blake3 import blake3
 
+from fedtrain.contract import Note
 from fedtrain.contract.splitting import (
     BYTES_PER_TOKEN,
     MAX_PARTICIPANTS,
@@ -29,12 +30,13 @@ from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.labels import UnknownLabel
+from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.splitting.dealing import TEST_EVERY, Dealer, name_participant
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.language import LanguageCount
-from fedtrain.recipes.splitting.readers import Content, PlainTextReader, Reader, TaggingReader
+from fedtrain.recipes.splitting.readers import ContentReader
 
 MAX_NOTES = 10
 
@@ -52,7 +54,7 @@ class _Folder:
 class Splitter:
     """Deals the records of a request's files out to the folders below `root`."""
 
-    def __init__(self, request: SplitRequest, reader: Reader, root: Path) -> None:
+    def __init__(self, request: SplitRequest, reader: ContentReader, root: Path) -> None:
         self._request, self._reader, self._root = request, reader, root
         self._dealer = Dealer(holds_out=not request.test_files)
         self._folders: list[_Folder] = []
@@ -68,14 +70,14 @@ class Splitter:
         self._columns = {role: named[role] for role in roles if role in named}
         context = zip(reader.columns.context_roles, reader.options.context, strict=True)
         self._names = self._columns | dict(context)
-        self._report = ColumnReport(reader.columns, reader.advise, for_owner=True)
+        self._report = ColumnReport(reader.columns, reader.own.advise, for_owner=True)
         self._remarks, self._record_bytes = Counts(request.file, 1), 0
         self._windows = 0
 
     def split(self, notes: list[str]) -> SplitResult:
         """Write all folders, and add to `notes` what the owner should know. Raises SplitError."""
         request = self._request
-        if isinstance(self._reader, PlainTextReader) and self._is_single_text():
+        if self._reader.is_plain_text and self._is_single_text():
             raise SplitError(
                 f"{request.file} is a single text, even if it has a document in each line; save "
                 "each document as a row of a table with the column text, or as a line of JSON"
@@ -98,7 +100,7 @@ class Splitter:
             recipe=self._reader.recipe,
             columns=self._columns,
             context=list(self._reader.options.context),
-            is_plain_text=isinstance(self._reader, PlainTextReader),
+            is_plain_text=self._reader.is_plain_text,
             record_bytes=self._record_bytes,
             windows=self._windows,
             labels={label: counts[label] for label in self._reader.labels},
@@ -129,7 +131,7 @@ class Splitter:
     def _check_documents(self, notes: list[str]) -> None:
         """Some tools write -DOCSTART- only once, and a few documents cannot be dealt out."""
         request = self._request
-        if not isinstance(self._reader, TaggingReader) or request.one_record_each:
+        if not self._reader.info.has_tags or request.one_record_each:
             return
         records = self._reader.list_records(Path(request.file), [])
         groups = itertools.groupby(record.document for record in records if record.document)
@@ -313,7 +315,7 @@ def _zip_records(
 
 
 def _is_about_people(note: str) -> bool:
-    return "-DOCSTART-" in note or "different people" in note
+    return isinstance(note, Note) and note.is_about_people
 
 
 def _spell(content: Content, person: str | None) -> bytes:

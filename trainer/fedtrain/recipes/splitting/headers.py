@@ -7,35 +7,22 @@ import io
 import itertools
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Any
 
 from fedtrain.common import installation
 from fedtrain.contract import DOCUMENT_ROLE
 from fedtrain.errors import FedtrainError
+from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, files
 from fedtrain.recipes.data.columns import normalize_name
-from fedtrain.recipes.data.compression import get_format, open_bytes
+from fedtrain.recipes.data.compression import open_bytes
 from fedtrain.recipes.data.decoding import BLOCK
-from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.splitting import readers
-from fedtrain.recipes.token_classification import conll
+from fedtrain.recipes.data.formats import Layout, get_format
+from fedtrain.recipes.data.reader import Content
+from fedtrain.recipes.splitting.readers import ColumnMissingError, ContentReader
 
 _MAX_FILES = 20
-_TABLES = (*files.DELIMITED, ".parquet", ".xlsx")
-
-
-class _AnyExampleReader(readers.GenerationReader):
-    def _prepare(self) -> tuple[Any, Any]:
-        return ExampleEncoder.shapes, super()._prepare()[1]
-
-
-_READERS: dict[str, type[readers.Reader]] = {
-    "SFT": _AnyExampleReader,
-    "TextClassification": readers.ClassificationReader,
-    "TokenClassification": readers.TaggingReader,
-}
 
 
 def inspect(
@@ -59,54 +46,52 @@ def inspect(
     found: dict[str, object] = {}
     columns = [(role, name) for role, name in columns if role != DOCUMENT_ROLE]
     try:
-        matches = {pattern: _match(Path(folder), pattern) for pattern in patterns}
+        kind = catalog.find_reader(recipe)
+        matches = {pattern: _match(Path(folder), pattern, kind.layouts) for pattern in patterns}
         names = list(dict.fromkeys(itertools.chain(*matches.values())))
         found |= {"files": names, "unmatched": [one for one in matches if not matches[one]]}
-        options = DataOptions(
-            files=(),
-            columns={role: name for role, name in columns if role != "context"},
-            context=tuple(name for role, name in columns if role == "context"),
-            for_owner=True,
-            encoding=encoding,
-        )
-        reader = _READERS[recipe](options, labels)
+        settings = kind.settings_class.create(columns=columns, encoding=encoding)
+        reader = ContentReader(kind(DataOptions.from_settings(settings, for_owner=True), settings))
+        if "labels" in settings.info.settings:
+            reader = reader.with_labels(labels, multi_label=False)
         for name in names[:_MAX_FILES]:
             found = _read_header(reader, Path(folder, name), columns) | found
-        if recipe == "TextClassification" and names and not maps_labels and "mistake" not in found:
+        is_classifier = "multiLabel" in settings.info.settings
+        if is_classifier and names and not maps_labels and "mistake" not in found:
             found["has_no_records"] = not any(_has_record(reader, Path(folder, n)) for n in names)
     except (FedtrainError, OSError) as error:
         found["problem"] = str(error)
     return found
 
 
-def _match(folder: Path, pattern: str) -> list[str]:
+def _match(folder: Path, pattern: str, layouts: Collection[Layout]) -> list[str]:
     try:
-        return files.find_files(folder, [pattern], "the files", conll.EXTENSIONS)
+        return files.find_files(folder, [pattern], "the files", layouts)
     except FedtrainError as error:
         if error.reason != "NoDataFiles":
             raise
         return []
 
 
-def _has_record(reader: readers.Reader, path: Path) -> bool:
+def _has_record(reader: ContentReader, path: Path) -> bool:
     """Whether any record is usable, with one label or with several."""
     both = reader, reader.with_labels(reader.labels, multi_label=True)
     read = (one.try_read(record) for one in both for record in one.list_records(path, []))
-    return any(isinstance(content, readers.Content) for content in read)
+    return any(isinstance(content, Content) for content in read)
 
 
 def _read_header(
-    reader: readers.Reader, path: Path, columns: Sequence[tuple[str, str]]
+    reader: ContentReader, path: Path, columns: Sequence[tuple[str, str]]
 ) -> dict[str, object]:
-    found: dict[str, object] = {"is_table": get_format(path) in _TABLES}
+    found: dict[str, object] = {"is_table": get_format(path).is_table}
     try:
         records = reader.list_records(path, [])
         names = next((record.names for record in records if record.names), ())
-    except readers.ColumnMissingError as error:
+    except ColumnMissingError as error:
         names, present = error.names, set(map(normalize_name, error.names))
         absent = (role for role, name in columns if normalize_name(name) not in present)
         found |= {"mistake": str(error), "role": next(absent, "")}
-    if get_format(path) in files.JSON and (keys := _list_flat_keys(path)):
+    if get_format(path).layout is Layout.JSON and (keys := _list_flat_keys(path)):
         names, found["is_table"] = keys, True
     return found | {"columns": [name.strip() for name in names if name.strip()]}
 

@@ -19,9 +19,10 @@ from fedtrain.contract import splitting
 from fedtrain.errors import DataError
 from fedtrain.files import hub_download
 from fedtrain.recipes.data import DataOptions, TokenDataset, prepare
-from fedtrain.recipes.data.counts import WARNING
+from fedtrain.recipes.data.remedies import is_warning
 from fedtrain.recipes.sft.encoder import ExampleEncoder
-from fedtrain.recipes.sft.preview import show_record
+from fedtrain.recipes.sft.reader import ExampleReader
+from fedtrain.recipes.sft.settings import SFTSettings
 from fedtrain.recipes.splitting.answer import answer_request
 from fedtrain.recipes.splitting.discovery import SplitError
 
@@ -43,38 +44,38 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
         raise SplitError(f"{request.model} cannot learn plain text; choose a causal --model")
     # T5's config has no limit, but its tokenizer has the length that it was trained with.
     context = getattr(text_config, "max_position_embeddings", None) or tokenizer.model_max_length
+    settings = SFTSettings.create(
+        system_prompt=request.system_prompt, shorten_prompts=not request.is_plain_text
+    )
     options = DataOptions(
         files=(splitting.DATA_FOLDER,),
         columns=request.columns,
         context=tuple(request.context),
-        max_length=_MEASURED_TOKENS,
         for_owner=True,
     )
+
+    def create_encoder(max_length: int, *more: str) -> ExampleEncoder:
+        own = replace(options, max_length=max_length, files=(*options.files, *more))
+        reader = ExampleReader(own, settings)
+        return ExampleEncoder(reader, tokenizer, stops, separate_answers=is_separate)
+
     with tempfile.TemporaryDirectory(dir=folder) as name:
         sample = Path(name)
         sampled = _write_sample(folder, sample, request.records)
 
-        def read(max_length: int, log: Callable[[str], None], *more: str) -> TokenDataset:
-            own = replace(options, max_length=max_length, files=(*options.files, *more))
-            encoder = ExampleEncoder(
-                tokenizer,
-                own,
-                request.system_prompt,
-                stops,
-                shorten=not request.is_plain_text,
-                separate_answers=is_separate,
-            )
-            return prepare(sample, own, encoder, sample / "tokens", log=log)[0]
+        def read(encoder: ExampleEncoder, log: Callable[[str], None]) -> TokenDataset:
+            return prepare(sample, encoder.options, encoder, sample / "tokens", log=log)[0]
 
         _write_longest(folder, sample / _LONGEST_FILE)
-        longest = read(_MEASURED_TOKENS, lambda _: None, _LONGEST_FILE).longest
+        longest = read(create_encoder(_MEASURED_TOKENS, _LONGEST_FILE), lambda _: None).longest
         assert longest is not None, "it is noted for training records"
         needed = max(longest)
         if not is_separate:  # A test's prompt leaves room for the longest answer.
             needed += request.max_new_tokens or 0
         limit = splitting.choose_max_length(needed, context, is_plain_text=request.is_plain_text)
         lines: list[str] = []
-        records = read(limit, lines.append)
+        encoder = create_encoder(limit)
+        records = read(encoder, lines.append)
         return splitting.Preview(
             max_length=limit,
             width=getattr(text_config, "hidden_size", None),
@@ -82,8 +83,8 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
             records=len(records),
             tokens=sum(_count_tokens(records[at], is_separate) for at in range(len(records))),
             # The columns were reported when the file was split, with all that it had.
-            report=[lines[0], *(line for line in lines[1:] if line.startswith(WARNING))],
-            shown=list(show_record(tokenizer, records[0], is_separate=is_separate)),
+            report=[lines[0], *filter(is_warning, lines[1:])],
+            shown=list(encoder.preview(records[0])),
         )
 
 

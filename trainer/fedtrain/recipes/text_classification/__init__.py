@@ -1,5 +1,5 @@
 """Text classification: a label for each text, or several.
 
-`encoder` reads texts and labels, `recipe` fine-tunes a Transformers classifier, and `frozen` trains
+`reader` reads texts and labels, `recipe` fine-tunes a Transformers classifier, and `frozen` trains
 only a head on the features of a frozen encoder.
 """

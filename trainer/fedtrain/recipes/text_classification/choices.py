@@ -122,7 +122,8 @@ def _read_choices(value: object) -> list[object] | None:
     return sorted((one[-1] if isinstance(one, list) and one else one for one in chosen), key=str)
 
 
-def pick_labels(value: object, what: str, *, old: bool = False) -> object:
+def pick_labels(value: object, what: str) -> object:
     """A cell or a list with the labels in a column of a flattened record."""
-    value = pick_annotation(value, what, old=old)
-    return value if old or (chosen := _read_choices(parse_cell(value))) is None else chosen
+    value = pick_annotation(value, what)
+    chosen = _read_choices(parse_cell(value))
+    return value if chosen is None else chosen

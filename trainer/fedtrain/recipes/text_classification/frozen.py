@@ -15,22 +15,25 @@ from typing import Any
 
 import numpy as np
 import torch
+from safetensors.torch import load_file
 from torch import nn
 from torch.nn import functional
 from transformers import AutoModel
 
-from fedtrain.contract import SCRATCH_ENV
+from fedtrain.contract import MODEL_FILE, SCRATCH_ENV
 from fedtrain.errors import ContractError
 from fedtrain.files import base_model, frozen_head
-from fedtrain.recipes.data import DataOptions, TokenDataset
+from fedtrain.recipes.data import TokenDataset
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
 from fedtrain.recipes.text_classification.features import FeatureDataset, FeatureExtractor
 from fedtrain.recipes.text_classification.label_names import point_at_names, tokenize_names
+from fedtrain.recipes.text_classification.objective import LabelObjective
+from fedtrain.recipes.text_classification.reader import LabeledTextReader
 from fedtrain.recipes.text_classification.recipe import TextClassification
+from fedtrain.recipes.text_classification.scorer import LabelScorer
 from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch, Record, Records
 from fedtrain.recipes.training.loading import count_vocabulary, load_pretrained, unsupported_error
-from fedtrain.recipes.training.settings import Tuning
 
 
 class FeatureHead(nn.Module):
@@ -51,53 +54,12 @@ class FeatureHead(nn.Module):
         return logits
 
 
-class FrozenTextClassification(TextClassification):
-    def load_model(
-        self, folder: Path, tuning: Tuning, *, rank: int | None, bf16: bool
-    ) -> tuple[Any, Any]:
-        if rank is not None or tuning.fsdp or tuning.gradient_checkpointing:
-            message = "freezeBase does not work with adapters, fsdp or gradientCheckpointing"
-            raise ContractError("BadParameter", f"{message}; remove one of them")
-        self.check_stored_head()
-        self._folder = folder
-        self.classes, config = [one.strip() for one in self.args.labels], heads.load_config(folder)
-        self._base, tokenizer, missing = load_pretrained(
-            AutoModel, folder, tuning, heads.KIND, bf16=False, frozen=True, config=config
-        )
-        if lost := [name for name in missing if not name.startswith("pooler.")]:
-            raise unsupported_error(f"has no weights for {min(lost)}", heads.KIND)
-        heads.prepare_tokenizer(self._base, tokenizer, tuning)
-        heads.check_padding(self._base, tokenizer)
-        self._extractor = FeatureExtractor(self._base, tokenizer)
-        described = self._base.config.to_diff_dict()
-        described |= {"id2label": dict(enumerate(self.classes)), "problem_type": self.problem_type}
-        texts = frozen_head.describe(described, tokenizer.model_max_length, tokenizer.pad_token)
-        names = torch.from_numpy(self._extractor.extract(tokenize_names(self.classes, tokenizer)))
-        return FeatureHead(names, texts, multi_label=self.args.multi_label), tokenizer
-
+class FeatureObjective(LabelObjective):
     def inspect_model(self) -> None:
         """`load_model` has probed the encoder."""
 
-    def count_vocabulary(self) -> int:
-        return count_vocabulary(self._base)
-
-    def create_encoder(self, options: DataOptions) -> LabeledTextEncoder:
-        if options.private:  # what fails now cannot fail on a record
-            self._extractor.rehearse(options.max_length)
-        return super().create_encoder(options)
-
-    def prepare_records(self, records: TokenDataset, *, private: bool) -> Records:
-        scratch = os.environ.get(SCRATCH_ENV)
-        digest = base_model.compute_digest(self._folder, Path(scratch) if scratch else None)
-        return FeatureDataset(records, self._extractor, digest, private=private)
-
-    def add_features(self, records: Sequence[Record]) -> list[Record]:
-        """Like `prepare_records`, for records that are used only once."""
-        rows = self._extractor.extract(records) if records else ()
-        return [{**record, "features": row} for record, row in zip(records, rows, strict=True)]
-
     def make_up(self, length: int) -> Record:
-        features: Any = np.ones(self.model.linear.in_features, np.float32)
+        features: Any = np.ones(self.recipe.model.linear.in_features, np.float32)
         return {**super().make_up(length), "features": features}
 
     def compute_logits(self, model: Any, batch: Batch) -> torch.Tensor:
@@ -105,3 +67,57 @@ class FrozenTextClassification(TextClassification):
             raise unsupported_error("gives features that are not finite numbers", heads.KIND)
         logits: torch.Tensor = model(batch["features"])
         return logits
+
+
+class FeatureScorer(LabelScorer):
+    recipe: "FrozenTextClassification"
+
+    def prepare_cases(self, records: Sequence[Record]) -> Sequence[Record]:
+        rows = self.recipe.extractor.extract(records) if records else ()
+        return [{**record, "features": row} for record, row in zip(records, rows, strict=True)]
+
+
+class FrozenTextClassification(TextClassification):
+    objective_class = FeatureObjective
+    scorer_class = FeatureScorer
+
+    def load_model(self, folder: Path, *, rank: int | None, bf16: bool) -> tuple[Any, Any]:
+        settings = self.settings
+        if rank is not None or settings.fsdp or settings.gradient_checkpointing:
+            message = "freezeBase does not work with adapters, fsdp or gradientCheckpointing"
+            raise ContractError("BadParameter", f"{message}; remove one of them")
+        self.check_stored_head()
+        self._folder = folder
+        self.classes, config = settings.label_names, heads.load_config(folder)
+        self._base, tokenizer, missing = load_pretrained(
+            AutoModel, folder, settings, heads.KIND, bf16=False, frozen=True, config=config
+        )
+        if lost := [name for name in missing if not name.startswith("pooler.")]:
+            raise unsupported_error(f"has no weights for {min(lost)}", heads.KIND)
+        heads.prepare_tokenizer(self._base, tokenizer, settings)
+        heads.check_padding(self._base, tokenizer)
+        self.extractor = FeatureExtractor(self._base, tokenizer)
+        described = self._base.config.to_diff_dict()
+        described |= {"id2label": dict(enumerate(self.classes)), "problem_type": self.problem_type}
+        texts = frozen_head.describe(described, tokenizer.model_max_length, tokenizer.pad_token)
+        names = torch.from_numpy(self.extractor.extract(tokenize_names(self.classes, tokenizer)))
+        return FeatureHead(names, texts, multi_label=settings.multi_label), tokenizer
+
+    def complete_from_export(self, export: Path) -> None:
+        """The inverse of `frozen_head.export`."""
+        centering, linear = (load_file(export / one / MODEL_FILE) for one in ("3_Dense", "5_Dense"))
+        linear["linear.weight"] /= frozen_head.SCALE
+        self.model.load_state_dict(linear | {"center": -centering["linear.bias"]})
+
+    def count_vocabulary(self) -> int:
+        return count_vocabulary(self._base)
+
+    def create_encoder(self, reader: LabeledTextReader) -> LabeledTextEncoder:
+        if reader.options.private:  # what fails now cannot fail on a record
+            self.extractor.rehearse(reader.options.max_length)
+        return super().create_encoder(reader)
+
+    def prepare_records(self, records: TokenDataset) -> Records:
+        scratch = os.environ.get(SCRATCH_ENV)
+        digest = base_model.compute_digest(self._folder, Path(scratch) if scratch else None)
+        return FeatureDataset(records, self.extractor, digest, private=self.context.is_private)

@@ -1,17 +1,26 @@
 """Reads the names of the labels in a list or in a table's cell."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from fedtrain.recipes.data.lists import parse_list
 from fedtrain.recipes.data.values import read_text
 
-_OLD_SEPARATORS = "\n;|,#"  # doccano joins labels with the last one
-_SEPARATORS = _OLD_SEPARATORS + "\uff1b\uff5c\uff0c\u3001"  # as in Chinese and Japanese
+ASCII_SEPARATORS = "\n;|,#"  # doccano joins labels with the last one
+_SEPARATORS = ASCII_SEPARATORS + "\uff1b\uff5c\uff0c\u3001"  # as in Chinese and Japanese
 # A # separates only between two labels, because it is part of names such as C# and #urgent.
 _HASH = rf"(?<=[^\s{_SEPARATORS.replace('#', '')}])#(?=[^\s{_SEPARATORS}])|(?<=\s)#(?=\s)"
 _FLAG = re.compile(r"\s*(?:[01](?:\.0*)?|true|false)\s*", re.IGNORECASE)
+
+
+def _list_patterns(separators: str) -> list[str]:
+    """One for each separator, and one for any of them."""
+    patterns = [_HASH if mark == "#" else re.escape(mark) for mark in separators]
+    return [*patterns, "|".join(patterns)]
+
+
+_PATTERNS = (*_list_patterns(ASCII_SEPARATORS), *_list_patterns(_SEPARATORS))
 
 
 def read_label_names(
@@ -20,14 +29,16 @@ def read_label_names(
     is_label: Callable[[str], bool] = lambda _: False,
     *,
     multi_label: bool,
-    old: bool = False,
+    patterns: Sequence[str] = _PATTERNS,
+    fewest_parts: int = 2,
 ) -> list[str]:
     """Return the names as the file spells them. Raises UnusableRecord.
 
     Args:
         what: Names the column in errors.
         is_label: Knows the labels, if they are known, because one may contain a separator.
-        old: Whether to read as version 0.3.0 did.
+        patterns: The ways to split a cell, of which the first wins that gives only known labels.
+        fewest_parts: How many labels a split must give without `multi_label`.
     """
 
     def split(cell: str) -> list[Any]:
@@ -35,13 +46,11 @@ def read_label_names(
             return [cell]
         if (listed := parse_list(cell)) is not None:
             return listed
-        splits: list[list[str]] = []
-        for marks in [_OLD_SEPARATORS] if old else [_OLD_SEPARATORS, _SEPARATORS]:
-            patterns = [_HASH if mark == "#" and not old else re.escape(mark) for mark in marks]
-            splits += [re.split(pattern, cell) for pattern in (*patterns, "|".join(patterns))]
+        splits = [re.split(pattern, cell) for pattern in patterns]
+        fewest = 1 if multi_label else fewest_parts
         for words in splits:
             known = [is_label(word) for word in words if word.strip()]
-            if len(known) >= (1 if multi_label or old else 2) and all(known):
+            if len(known) >= fewest and all(known):
                 return words
         return splits[-1] if multi_label else [cell]
 

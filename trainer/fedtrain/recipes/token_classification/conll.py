@@ -13,15 +13,14 @@ from pathlib import Path
 
 from fedtrain.recipes.data.column_report import MAX_NAMES
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.compression import get_format
 from fedtrain.recipes.data.decoding import (
     BY_VALUE,
-    choose_encoding,
     decode_value,
     open_text,
     read_line,
 )
-from fedtrain.recipes.data.options import DataOptions
+from fedtrain.recipes.data.file_reader import FileReader
+from fedtrain.recipes.data.formats import Layout, get_format
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
@@ -33,10 +32,6 @@ from fedtrain.recipes.data.record_types import (
 from fedtrain.recipes.token_classification.conll_layout import Header, find_layout, split_line
 from fedtrain.recipes.token_classification.documents import Sentence, assign_people
 
-EXTENSIONS = (".conll", ".iob", ".iob2", ".bio", ".bioes", ".bmes")
-SHARED_EXTENSIONS = (".tsv", ".txt", ".csv")
-"""Files that may be CoNLL or a table."""
-
 DOCUMENT_START = "-DOCSTART-"
 NEW_DOCUMENT = re.compile(r"# *newdoc(?:[ _]id *[=:].*)?\s*")
 """What CoNLL-U writes instead."""
@@ -47,65 +42,66 @@ WEBANNO = "#FORMAT=WebAnno"
 ADD_HEADER = "name the columns token and tag in a header"
 
 
-def open_conll(
-    path: Path,
-    columns: Columns,
-    location: Location,
-    notes: list[str],
-    is_tag: Callable[[str], bool],
-    options: DataOptions,
-) -> Iterator[Record] | None:
-    """Return the sentences of a file, or None if it is not CoNLL."""
-    if (found := _find_format(path, columns, location, is_tag, options)) is None:
-        return None
-    encoding, header, remarks = found
-    notes[:0] = remarks
+class ConllReader:
+    """`is_tag` knows the words that are tags of the recipe's labels."""
 
-    def read() -> Iterator[Sentence]:
-        lines = _read_lines(path, encoding, location, private=options.private)
-        return _Reader(header, location, is_tag, options).read(lines)
+    def __init__(self, files: FileReader, is_tag: Callable[[str], bool]) -> None:
+        self._files, self.options, self.is_tag = files, files.options, is_tag
 
-    return assign_people(read, location.file, notes, options)
+    def open(
+        self, path: Path, columns: Columns, location: Location, notes: list[str]
+    ) -> Iterator[Record] | None:
+        """Return the sentences of a file, or None if it is not CoNLL."""
+        if (found := self._find_format(path, columns, location)) is None:
+            return None
+        encoding, header, remarks = found
+        notes[:0] = remarks
 
+        def read() -> Iterator[Sentence]:
+            lines = _read_lines(path, encoding, location, private=self.options.private)
+            return _Sentences(self, header, location).read(lines)
 
-def lacks_person_column(
-    path: Path, columns: Columns, is_tag: Callable[[str], bool], options: DataOptions
-) -> bool:
-    """Whether the top of a file shows CoNLL without a column for the person."""
-    found = _find_format(path, columns, Location(path.name), is_tag, options)
-    return found is not None and (found[1] is None or found[1].patient is None)
+        return assign_people(read, location.file, notes, self.options)
 
+    def lacks_person_column(self, path: Path, columns: Columns) -> bool:
+        """Whether the top of a file shows CoNLL without a column for the person."""
+        if (found := self._find_format(path, columns, Location(path.name))) is None:
+            return False
+        _, header, _ = found
+        return header is None or header.patient is None
 
-def _find_format(
-    path: Path,
-    columns: Columns,
-    location: Location,
-    is_tag: Callable[[str], bool],
-    options: DataOptions,
-) -> tuple[str, Header | None, list[str]] | None:
-    """The encoding, the header and the notes of a CoNLL file, or None for any other file."""
-    extension, private, notes = get_format(path), options.private, list[str]()
-    if extension not in (*EXTENSIONS, *SHARED_EXTENSIONS):
-        return None
-    encoding = choose_encoding(
-        path,
-        location,
-        notes,
-        private=private,
-        stated=options.encoding,
-        began_before_0_4=options.began_before_0_4,
-    )
-    if next(_read_lines(path, encoding, location, private=private), "").startswith(WEBANNO):
-        cause = "WebAnno TSV has IDs where CoNLL has words; export the layer as CoNLL 2002"
-        if not options.began_before_0_4:
-            raise unreadable_error(location, cause)
-        notes.append(f"warning: {location} is misread as it was before 0.4.0: {cause}")
-    layout = find_layout(_read_lines(path, encoding, location, private=private), columns, is_tag)
-    if layout is False and extension in EXTENSIONS:
-        raise unreadable_error(location, "the file is a table; name it .csv or .tsv")
-    if layout is False or (layout is True and extension == ".csv"):
-        return None
-    return encoding, layout if isinstance(layout, Header) else None, notes
+    def split_cells(self, line: str, separator: str | None) -> list[str]:
+        cells = split_line(line, separator)
+        if line.startswith(" ") and len(cells) == 1 and self.is_tag(cells[0]):
+            return ["", *cells]  # The token is a space.
+        return cells
+
+    def refuse_format(self, location: Location, cause: str, notes: list[str]) -> None:
+        raise unreadable_error(location, cause)
+
+    def _find_format(
+        self, path: Path, columns: Columns, location: Location
+    ) -> tuple[str, Header | None, list[str]] | None:
+        """The encoding, the header and the notes of a CoNLL file, or None for any other file."""
+        own, notes = get_format(path), list[str]()
+        if not own.may_be_conll:
+            return None
+        encoding = self._files.choose_encoding(path, location, notes)
+
+        def read_lines() -> Iterator[str]:
+            return _read_lines(path, encoding, location, private=self.options.private)
+
+        if next(read_lines(), "").startswith(WEBANNO):
+            cause = "WebAnno TSV has IDs where CoNLL has words; export the layer as CoNLL 2002"
+            self.refuse_format(location, cause, notes)
+        layout = find_layout(read_lines(), columns, self.is_tag)
+        if isinstance(layout, Header):
+            return encoding, layout, notes
+        if not layout and own.layout is Layout.CONLL:
+            raise unreadable_error(location, "the file is a table; name it .csv or .tsv")
+        if not layout or own.needs_header:
+            return None
+        return encoding, None, notes
 
 
 def _read_lines(path: Path, encoding: str, location: Location, *, private: bool) -> Iterator[str]:
@@ -127,16 +123,11 @@ class _Draft:
     name: str = ""
 
 
-class _Reader:
-    def __init__(
-        self,
-        header: Header | None,
-        location: Location,
-        is_tag: Callable[[str], bool],
-        options: DataOptions,
-    ) -> None:
-        self._header, self._location, self._is_tag = header, location, is_tag
-        self._private, self._began_before_0_4 = options.private, options.began_before_0_4
+class _Sentences:
+    def __init__(self, reader: ConllReader, header: Header | None, location: Location) -> None:
+        options = reader.options
+        self._header, self._location, self._private = header, location, options.private
+        self._is_tag, self._split_cells = reader.is_tag, reader.split_cells
         self._person_name = normalize_name(options.columns.get("patient", "patient"))
         self._needs_person = "patient" in options.columns
         self._sentence = _Draft()
@@ -154,9 +145,7 @@ class _Reader:
         header = self._header
         for number, line in enumerate(lines, 1):
             is_title = header is not None and number <= header.line
-            cells = split_line(line, header.separator if header else None)
-            if line.startswith(" ") and len(cells) == 1 and self._is_tag(cells[0]):
-                cells = cells if self._began_before_0_4 else ["", *cells]  # The token is a space.
+            cells = self._split_cells(line, header.separator if header else None)
             if len(line) > MAX_RECORD_CHARACTERS:
                 if header:  # It must not make the sentence of the person above it unusable.
                     yield from self._follow_columns(header, cells)

@@ -50,18 +50,19 @@ def assign_people(
             f"warning: {bare} sentences count as different people in {file}; if anybody has two, "
             "put -DOCSTART- above each person's sentences"
         )
-        notes.append(Note(text, DataFacts(sentences=bare)))
+        notes.append(Note(text, DataFacts(sentences=bare), is_warning=True, is_about_people=True))
     if unnamed > 1 and options.counts_without_ids:
         text = (
             f"{unnamed} documents count as different people in {file}; if anybody has two, name "
             "each document's person in a comment such as `# patient = 17`"
         )
-        notes.append(Note(text, DataFacts(documents=unnamed)))
+        notes.append(Note(text, DataFacts(documents=unnamed), is_about_people=True))
     if joined and documents == 1:  # Some tools write the marker once, above all texts.
-        notes.append(
+        text = (
             f"{file} has a single document, whose {joined} sentences count as one person; if they "
             "are about several, put -DOCSTART- above each person's sentences"
         )
+        notes.append(Note(text, is_about_people=True))
 
 
 def _group(sentences: Iterable[Sentence]) -> Iterator[tuple[int, Iterator[Sentence]]]:

@@ -1,12 +1,13 @@
-"""Turns a record in any format into labeled windows of tokens."""
+"""Turns a text with entities into labeled windows of tokens."""
 
 import dataclasses
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
+from typing import Any
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data.columns import Columns, Shape
+from fedtrain.recipes.data.cache import split_record
+from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import (
     IGNORED,
     Encoded,
@@ -14,21 +15,12 @@ from fedtrain.recipes.data.encoding import (
     Row,
     Tokenizer,
     describe_tokenizer,
-    find_unknown_token,
 )
-from fedtrain.recipes.data.exports import warn_of_old_reading
 from fedtrain.recipes.data.lists import read_words
-from fedtrain.recipes.data.options import DataOptions
-from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
-from fedtrain.recipes.token_classification import conll
-from fedtrain.recipes.token_classification.entities import Entity, TaggedText
-from fedtrain.recipes.token_classification.span_exports import (
-    SPAN_COLUMNS,
-    TAG_COLUMNS,
-    SpanExports,
-)
-from fedtrain.recipes.token_classification.spans import read_spans
-from fedtrain.recipes.token_classification.tags import Kinds, join_tokens
+from fedtrain.recipes.data.reader import Values
+from fedtrain.recipes.data.record_types import UnusableRecord, try_record
+from fedtrain.recipes.token_classification.entities import OUTSIDE, Entity, TaggedText
+from fedtrain.recipes.token_classification.reader import TagReader
 from fedtrain.recipes.token_classification.windows import (
     Window,
     Word,
@@ -43,112 +35,73 @@ from fedtrain.recipes.token_classification.windows import (
 SPLIT_WORD = "has an entity that begins or ends inside a word or token, and so counts as missed"
 
 
-class TagReader:
-    """Reads the text and the entities of a record, for which it needs no tokenizer."""
+class TagEncoder(Encoder[TagReader, TaggedText]):
+    """`classes` says what each of the model's outputs means."""
 
-    shapes: Sequence[Shape] = (
-        *((("tokens", name), ()) for name in TAG_COLUMNS),
-        *((("text", name), ()) for name in SPAN_COLUMNS),
-    )
-    extensions: Sequence[str] = conll.EXTENSIONS
-    unread_formats = "brat, and Argilla's spans unless columns.spans is QUESTION.responses"
-
-    def __init__(self, options: DataOptions, kinds: Kinds) -> None:
-        self._options, self._kinds, self._exports = options, kinds, SpanExports(options)
-
-    def read_file(
-        self, path: Path, columns: Columns, location: Location, notes: list[str]
-    ) -> Iterator[Record] | None:
-        return conll.open_conll(path, columns, location, notes, self._kinds.is_tag, self._options)
-
-    def flatten(self, record: dict[str, object]) -> dict[str, object]:
-        return self._exports.flatten(record)
-
-    def read_values(self, values: Mapping[str, object], columns: Columns) -> TaggedText:
-        """Raises UnusableRecord, such as LeftOut, or UnknownLabel with the name of a new kind."""
-        return self._read(values, columns, self._options.began_before_0_4)
-
-    def _read(self, values: Mapping[str, object], columns: Columns, old: bool) -> TaggedText:
-        first, others = ("tokens", TAG_COLUMNS) if "tokens" in values else ("text", SPAN_COLUMNS)
-        second = next(role for role in others if role in values)
-        names = f"column {columns.name(first)}", f"column {columns.name(second)}"
-        if first == "text":
-            return read_spans(values[first], values[second], self._kinds, names, old=old)
-        tokens, tags = read_words(values[first], names[0]), read_words(values[second], names[1])
-        return join_tokens(tokens, tags, self._kinds, names, old=old)
-
-
-class TagEncoder(TagReader, Encoder):
-    """Encodes tagged tokens and texts with spans.
-
-    Args:
-        classes: What each of the model's outputs means.
-    """
-
-    has_entities = True
-
-    def __init__(
-        self,
-        tokenizer: Tokenizer,
-        options: DataOptions,
-        kinds: Kinds,
-        classes: Sequence[WordClass],
-    ) -> None:
-        super().__init__(options, kinds)
-        self._tokenizer = tokenizer
-        self._call = choose_call(tokenizer, options.max_length)
+    def __init__(self, reader: TagReader, tokenizer: Tokenizer, classes: Sequence[WordClass]):
+        super().__init__(reader, tokenizer)
+        self._call, self._meanings = choose_call(tokenizer, self.options.max_length), classes
         self._classes = {meaning: number for number, meaning in enumerate(classes)}
-        self.label_names, self.unknown_token = kinds.labels, find_unknown_token(tokenizer)
-
-    def find_label(self, word: str) -> int | None:
-        return self._kinds.find_kind(word)
 
     def describe(self) -> object:
-        call, tokenizer = dataclasses.asdict(self._call), describe_tokenizer(self._tokenizer)
+        call, tokenizer = dataclasses.asdict(self._call), describe_tokenizer(self.tokenizer)
         name = "TokenClassification by documents"  # Earlier caches have sentences as people.
-        return [name, self._kinds.describe(), list(self._classes), call, tokenizer]
+        return [name, self.reader.kinds.describe(), list(self._classes), call, tokenizer]
 
     def rehearse(self) -> None:
-        made_up = TaggedText("word " * 2 * self._options.max_length, (Entity(0, 4, 0),))
-        if isinstance(problem := try_record(self._tokenize, made_up), UnusableRecord):
+        made_up = TaggedText("word " * 2 * self.options.max_length, (Entity(0, 4, 0),))
+        if isinstance(problem := try_record(self.encode, made_up), UnusableRecord):
             message = f"model.base cannot tokenize a made-up record: {problem}"
             raise ContractError("BadTokenizer", message)
 
-    def has_sentences(self, path: Path) -> bool:
-        columns = Columns(self._options.columns, self.shapes)
-        return conll.lacks_person_column(path, columns, self._kinds.is_tag, self._options)
-
-    def encode(self, values: Mapping[str, object], columns: Columns) -> Encoded:
-        tagged = self.read_values(values, columns)
-        encoded = self._tokenize(tagged)
-        if not self._options.began_before_0_4:
-            return encoded
-        now = try_record(self._read, values, columns, False)
-        difference = "find other entities in it"
-        if isinstance(now, TaggedText) and now.text != tagged.text:
-            difference = "not put a space after each of its tokens"
-        warnings = warn_of_old_reading(tagged, now, difference)
-        return dataclasses.replace(encoded, remarks=[*encoded.remarks, *warnings])
-
-    def _tokenize(self, tagged: TaggedText) -> Encoded:
-        visible = count_visible(tagged.text)
+    def encode(self, example: TaggedText) -> Encoded:
+        visible = count_visible(example.text)
         entities = [
-            Entity(visible[start], visible[end], kind) for start, end, kind in tagged.entities
+            Entity(visible[start], visible[end], kind) for start, end, kind in example.entities
         ]
-        windows = split_text(tagged.text, visible, self._tokenizer, self._call)
+        windows = split_text(example.text, visible, self.tokenizer, self._call)
         if not all(window.words for window in windows):
             raise UnusableRecord("the tokenizer finds no token in the text")
-        size = self._options.vocabulary_size
+        size = self.options.vocabulary_size
         if size is not None and any(max(window.ids) >= size for window in windows):
             raise UnusableRecord("the text has a token that the model does not know")
         return Encoded(
             rows=[self._label(window, entities) for window in windows],
-            key=tagged.text,
-            content=[tagged.text, str([tuple(entity) for entity in tagged.entities])],
+            key=example.text,
+            content=[example.text, str([tuple(entity) for entity in example.entities])],
             labels=[entity.kind for entity in entities],
             extra=_pack([entities, *(window.words for window in windows)]),
             remarks=(SPLIT_WORD,) if has_split_word(windows, entities) else (),
         )
+
+    def encode_input(self, values: Values, columns: Columns, tested: Encoded | None) -> Encoded:
+        if tested:
+            return tested
+        if "tokens" not in values:
+            return self.encode_record({"text": values["text"], "spans": []}, columns)
+        tokens = read_words(values["tokens"], f"column {columns.name('tokens')}")
+        return self.encode_record({"tokens": tokens, "tags": [OUTSIDE] * len(tokens)}, columns)
+
+    def preview(self, record: Mapping[str, Any]) -> Iterator[str]:
+        yield "The first record as the model sees it, with the [[entities|kinds]] that it learns:"
+        for row in split_record(record):
+            yield " ".join(self._mark(kind, ids) for kind, ids in self._group_tokens(row))
+
+    def _group_tokens(self, row: Mapping[str, Any]) -> list[tuple[int | None, list[int]]]:
+        runs: list[tuple[int | None, list[int]]] = [(None, [])]
+        for token, label in zip(row["input_ids"], row["labels"], strict=True):
+            if label != IGNORED:
+                kind, begins = self._meanings[label]
+                if begins or kind != runs[-1][0]:
+                    runs.append((kind, []))
+            elif token in self.tokenizer.all_special_ids:
+                continue
+            runs[-1][1].append(token)
+        return [run for run in runs if run[1]]
+
+    def _mark(self, kind: int | None, ids: list[int]) -> str:
+        text: str = self.tokenizer.decode(ids).strip()
+        return text if kind is None else f"[[{text}|{self.reader.label_names[kind]}]]"
 
     def _label(self, window: Window, entities: Sequence[Entity]) -> Row:
         labels = [IGNORED] * len(window.ids)

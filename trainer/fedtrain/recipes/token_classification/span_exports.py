@@ -3,7 +3,7 @@
 from fedtrain.recipes.data.columns import TableRow
 from fedtrain.recipes.data.exports import (
     NOT_ANNOTATED,
-    NOW,
+    VALUE,
     Exports,
     Members,
     parse_cell,
@@ -27,18 +27,19 @@ class SpanExports(Exports):
     def flatten(self, record: Members) -> Members:
         has_tags = "tokens" in record and bool({"tags", "ner tags", "labels"} & record.keys())
         if self._named & {"tokens", "tags"} or (has_tags and not self._named):
-            return self.flatten_as_before(record)
+            return self.unpack_simply(record)
         flat = super().flatten(record)
         if UNIT_COLUMN in flat:
             flat = dict(flat)
             unit = flat.pop(UNIT_COLUMN)
             for name in self.find_own(flat):
                 value = flat[name]
-                both = value if isinstance(value, dict) and NOW in value else {NOW: value}
+                both = value if isinstance(value, dict) and VALUE in value else {VALUE: value}
                 flat[name] = both | {UNIT: unit}
         return flat
 
-    def flatten_as_before(self, record: Members) -> Members:
+    def unpack_simply(self, record: Members) -> Members:
+        """The columns of a record, without asking what its annotator meant."""
         if (data := unpack_task(record)) is not None:
             return data | {self.names[0]: record["annotations"] or LeftOut(NOT_ANNOTATED)}
         if "annotation id" in record and not isinstance(record, TableRow):

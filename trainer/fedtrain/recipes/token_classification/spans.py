@@ -1,7 +1,7 @@
 """Reads texts with character spans, as doccano, Label Studio, spaCy and Prodigy write them."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from fedtrain.recipes.data.columns import fold_text
 from fedtrain.recipes.data.exports import SKIPPED, pick_annotation
@@ -22,19 +22,23 @@ UNIT_COLUMN, UNIT = "offset unit", "UNIT"
 
 
 def read_spans(
-    raw: object, value: object, kinds: Kinds, names: tuple[str, str], *, old: bool = False
+    raw: object,
+    value: object,
+    kinds: Kinds,
+    names: tuple[str, str],
+    complete: Callable[[object, str, str], object],
 ) -> TaggedText:
     """Return the text `raw` with the spans in `value`. Raises UnusableRecord.
 
     Args:
         names: Describe the two in errors.
-        old: Whether to read as version 0.3.0 did.
+        complete: Prepares each span, as `find_quote` does.
     """
-    unit = value.get(UNIT) if isinstance(value, dict) and not old else None
-    value = pick_annotation(value, names[1], old=old)
+    unit = value.get(UNIT) if isinstance(value, dict) else None
+    value = pick_annotation(value, names[1])
     text, unit = read_text(raw, names[0]), _read_unit(unit)
     written = raw if isinstance(raw, str) else text
-    if isinstance(written, MultilineCell) and not old:
+    if isinstance(written, MultilineCell):
         written = written.written
     is_cell = isinstance(value, str)
     if isinstance(value, str):
@@ -48,9 +52,7 @@ def read_spans(
         raise UnusableRecord(f"{names[1]} is not a list of spans; write [] for a text without any")
 
     def read(items: list[object]) -> tuple[Entity, ...]:
-        items = [
-            _drop_new_keys(one) if old else _find_quote(one, written, names[1]) for one in items
-        ]
+        items = [complete(item, written, names[1]) for item in items]
         labeled = [pair for item in items for pair in _read_span(item, kinds, names[1])]
         ranges = locate_spans(written, [span for span, _ in labeled], is_cell=is_cell, unit=unit)
         return order_entities(
@@ -72,11 +74,7 @@ def _read_unit(value: object) -> str:
     return unit
 
 
-def _drop_new_keys(item: object) -> object:
-    return item | {"start idx": None, "end idx": None} if isinstance(item, dict) else item
-
-
-def _find_quote(item: object, text: str, what: str) -> object:
+def find_quote(item: object, text: str, what: str) -> object:
     """Take a span's `entity` or `word` as its text, which shows whether its end is inclusive.
 
     They may also be a label, an ID or a normalized form, so only words of the text count.

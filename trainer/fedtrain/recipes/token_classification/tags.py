@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.data.labels import Labels, UnknownLabel
+from fedtrain.recipes.data.labels import ExactLabels, Labels, UnknownLabel
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.token_classification.entities import OUTSIDE, Entity, TaggedText
@@ -21,6 +21,9 @@ PREFIXED = re.compile(r"([BIESLUM])(?:[-_](.+))?", re.IGNORECASE)
 HANGUL = re.compile("[\u3130-\u318f\uac00-\ud7af]")
 WIDE_PUNCTUATION = re.compile("[\uff01-\uff65]")
 BEGINNING, ENDING = ("B", "S", "U"), ("E", "L", "S", "U")
+
+Joining = Callable[[str, str], bool]
+"""Whether two tokens are written without a space between them."""
 
 
 class Tag(NamedTuple):
@@ -45,14 +48,14 @@ class Kinds:
     """Finds the kind of entity that a site's tag or label stands for; see also `Labels`."""
 
     def __init__(
-        self, labels: Sequence[str], label_map: Mapping[str, str], *, folds_width: bool = True
+        self,
+        labels: Sequence[str],
+        label_map: Mapping[str, str],
+        labels_class: type[ExactLabels] = Labels,
     ) -> None:
         tags = {name: Tag(name[0], one.kind) for name, one in name_classes(labels).items()}
         tags |= {label: Tag("I", kind) for kind, label in enumerate(labels)}
-        self._tags, self._names = (
-            list(tags.values()),
-            Labels(list(tags), label_map, folds_width=folds_width),
-        )
+        self._tags, self._names = list(tags.values()), labels_class(list(tags), label_map)
         self.labels, self._has_one_kind = labels, len(labels) == 1
         self._find_tag = functools.lru_cache(1024)(self._look_up)
 
@@ -94,21 +97,18 @@ def join_tokens(
     tags: Sequence[object],
     kinds: Kinds,
     names: tuple[str, str],
-    *,
-    old: bool = False,
+    are_joined: Joining,
 ) -> TaggedText:
     """Return the text that the tokens make. Raises UnusableRecord.
 
     Args:
         names: Describe the two lists in errors.
-        old: Whether to put a space after every token, as version 0.3.0 did.
     """
     if len(tokens) != len(tags):
         raise UnusableRecord(f"{names[0]} and {names[1]} differ in length")
     words: list[str] = []
     entities: list[Entity] = []
     end, previous, is_open, follows_space = 0, Tag(OUTSIDE, None), False, False
-    are_joined = _choose_joining([one.strip() for one in tokens if isinstance(one, str)])
     for token, written in zip(tokens, tags, strict=True):
         if token is None:
             raise UnusableRecord(f"{names[0]} has a null; was a word such as NA read as missing?")
@@ -120,7 +120,7 @@ def join_tokens(
         if not word:  # spaCy makes tokens of line breaks and double spaces
             follows_space = True
             continue
-        has_gap = bool(words) and (old or follows_space or not are_joined(words[-1], word))
+        has_gap = bool(words) and (follows_space or not are_joined(words[-1], word))
         start, follows_space = end + has_gap, False
         end = start + len(word)
         if tag.kind is not None:
@@ -132,7 +132,7 @@ def join_tokens(
     return TaggedText("".join(words), tuple(entities))
 
 
-def _choose_joining(words: Sequence[str]) -> Callable[[str, str], bool]:
+def choose_joining(words: Sequence[str]) -> Joining:
     """Tell from one sentence whether two of its tokens are written without a space between them."""
     unspaced = sum(map(_is_unspaced, words))
     # Korean has spaces, which are tokens too in a file that has one character in each line.

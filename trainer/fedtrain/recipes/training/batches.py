@@ -4,7 +4,7 @@ import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 import torch
@@ -36,7 +36,7 @@ class RoundBatches:
     The seed gives each epoch its order, and the round draws `count` records from these orders,
     after the first `start`. Nothing else decides which records make a step, so any number of ranks
     takes the same steps. A resumed round leaves out the first `done` steps. Unless `balances`
-    is set, the ranks take a step's records in turn, as they did before 0.6.0.
+    is set, the ranks take a step's records in turn.
     """
 
     records: Records
@@ -48,6 +48,7 @@ class RoundBatches:
     world: int = 1
     done: int = 0
     balances: bool = True
+    collate: Callable[[Iterable[Record]], Batch] | None = None
 
     def __len__(self) -> int:
         return math.ceil(self.count / self.batch_size)
@@ -58,9 +59,10 @@ class RoundBatches:
         while step := list(itertools.islice(order, self.batch_size)):
             records = sorted((self.records[index] for index in step), key=count_tokens)
             if self.balances:
-                yield pad_records(_balance_records(records, self.world)[self.rank])
+                own = _balance_records(records, self.world)[self.rank]
             else:
-                yield pad_records(records[self.rank :: self.world])
+                own = records[self.rank :: self.world]
+            yield (self.collate or pad_records)(own)
 
     def _shuffle(self, skipped: int) -> Iterator[int]:
         generator = torch.Generator().manual_seed(self.seed)
@@ -81,10 +83,25 @@ def _balance_records(records: Sequence[Record], world: int) -> list[list[Record]
     return shares
 
 
-def pad_records(records: Iterable[Record]) -> Batch:
-    """Make a batch, padded on the right, with the longest row first and otherwise in order."""
+def order_rows(rows: Sequence[Record], together: int = 1) -> list[int]:
+    """The positions of the rows in a batch: the longest first, and otherwise in order.
+
+    Each `together` consecutive rows stay together, and count as their longest.
+    """
+    assert len(rows) % together == 0, f"each record of this recipe has {together} rows"
+    lengths = _measure_groups([count_tokens(row) for row in rows], together)
+    groups = sorted(range(len(lengths)), key=lengths.__getitem__, reverse=True)
+    return [group * together + row for group in groups for row in range(together)]
+
+
+def _measure_groups(lengths: Sequence[int], together: int) -> list[int]:
+    return [max(lengths[at : at + together]) for at in range(0, len(lengths), together)]
+
+
+def pad_records(records: Iterable[Record], *, together: int = 1) -> Batch:
+    """Make a batch, padded on the right, whose rows are in the order of `order_rows`."""
     rows = [row for record in records for row in split_record(record)]
-    rows.sort(key=count_tokens, reverse=True)
+    rows = [rows[at] for at in order_rows(rows, together)]
     lengths = np.array([count_tokens(row) for row in rows], np.int64)
     width = int(lengths.max(initial=0))
     ids = np.zeros((len(rows), width), np.int64)
@@ -107,35 +124,63 @@ def split_batch(
     waste: float = math.inf,
     widths: Callable[[int], int] | None = None,
     answers: Sequence[int] = (),
+    together: int = 1,
 ) -> list[Batch]:
     """Split a batch of `pad_records` into micro-batches, each only as wide as its longest row.
 
     A micro-batch has `size` rows or, if that is None, as many as fit into `tokens` tokens. It
     then also ends early, where that saves most padding, if that is more than `waste` tokens.
     `widths` rounds the length of a longest row up to the width of its micro-batch. `answers` has
-    the width of each row in a separate decoder, where the rows must fit into `tokens` too.
+    the width of each row in a separate decoder, where the rows must fit into `tokens` too. Each
+    `together` consecutive rows count as one, and so stay in one micro-batch.
     """
-    lengths = batch["attention_mask"].sum(dim=1).tolist()
+    lengths = _measure_groups(batch["attention_mask"].sum(dim=1).tolist(), together)
     parts, start = [], 0
     while start < len(lengths):
         width = lengths[start]
         padded = width if widths is None else widths(width)
-        end = start + (size or max(1, tokens // padded))
+        count = size or max(1, tokens // padded)
         if size is None and answers:
-            widest = enumerate(itertools.accumulate(answers[start:end], max), 1)
-            end = start + max(1, sum(rows * longest <= tokens for rows, longest in widest))
-        rest = lengths[start:end]
-        saved, at = max(((width - n) * (len(rest) - at), at) for at, n in enumerate(rest))
-        if size is None and saved > waste:
-            end = start + at
-        part = {name: rows[start:end] for name, rows in batch.items()}
-        for name in ("input_ids", "attention_mask"):
-            part[name] = part[name][:, :width].contiguous()
-        if (part["labels"][:, width:] == IGNORED).all():
-            part["labels"] = part["labels"][:, :width].contiguous()
+            count = _count_fitting(answers[start : start + count], tokens)
+        cut = find_best_cut(lengths[start : start + count])
+        if size is None and cut.saved_tokens > waste:
+            count = cut.position
+        part = _take_rows(batch, slice(start * together, (start + count) * together), width)
         parts.append(part if padded == width else widen_batch(part, padded))
-        start = end
+        start += count
     return parts
+
+
+class Cut(NamedTuple):
+    position: int
+    saved_tokens: int
+
+
+def find_best_cut(lengths: Sequence[int]) -> Cut:
+    """Where a new batch saves the most padding, among rows whose longest comes first."""
+    best = Cut(0, 0)
+    for position, length in enumerate(lengths):
+        saved = (lengths[0] - length) * (len(lengths) - position)
+        if saved >= best.saved_tokens:
+            best = Cut(position, saved)
+    return best
+
+
+def _count_fitting(widths: Sequence[int], tokens: int) -> int:
+    """How many of the first rows fit into `tokens` when they are padded; at least one."""
+    count = 1
+    while count < len(widths) and (count + 1) * max(widths[: count + 1]) <= tokens:
+        count += 1
+    return count
+
+
+def _take_rows(batch: Batch, rows: slice, width: int) -> Batch:
+    part = {name: values[rows] for name, values in batch.items()}
+    for name in ("input_ids", "attention_mask"):
+        part[name] = part[name][:, :width].contiguous()
+    if (part["labels"][:, width:] == IGNORED).all():
+        part["labels"] = part["labels"][:, :width].contiguous()
+    return part
 
 
 def widen_batch(batch: Batch, width: int) -> Batch:

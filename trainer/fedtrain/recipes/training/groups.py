@@ -8,6 +8,7 @@ Records that begin with a cached prefix meet only each other, and their pass bri
 import bisect
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -93,12 +94,13 @@ def pad_group(records: Sequence[Record], width: int) -> Batch:
 
 
 def differentiate_rows(
-    recipe: Recipe, batch: Batch, trained: Sequence[Tensor]
+    recipe: Recipe[Any], batch: Batch, trained: Sequence[Tensor]
 ) -> tuple[list[Tensor], Tensor]:
     """The gradients of each row's mean loss, as [rows, *shape] for each parameter; the losses."""
     rows = len(batch["labels"])
     views = {id(one): one.detach().expand(rows, *one.shape).requires_grad_() for one in trained}
     with BatchInvariance(views):
-        losses = recipe.compute_losses(recipe.model, batch) / recipe.count_targets(batch)
+        objective = recipe.objective
+        losses = objective.compute_losses(recipe.model, batch) / objective.count_targets(batch)
     gradients = torch.autograd.grad(losses.sum(), list(views.values()), materialize_grads=True)
     return list(gradients), losses.detach()

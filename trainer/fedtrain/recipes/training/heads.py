@@ -8,7 +8,9 @@ import torch
 from transformers import AutoConfig
 
 from fedtrain.contract import normalize_label
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.batches import Batch, pad_records
+from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.loading import (
     NO_CODE,
     explain_failure,
@@ -18,8 +20,6 @@ from fedtrain.recipes.training.loading import (
     unsupported_error,
 )
 from fedtrain.recipes.training.lora import add_lora
-from fedtrain.recipes.training.settings import Tuning
-from fedtrain.supervisor.task_reader import read_task
 
 KIND = "a text encoder or a language model"
 _ARCHITECTURES = {"SEQ_CLS": "ForSequenceClassification", "TOKEN_CLS": "ForTokenClassification"}
@@ -28,16 +28,15 @@ _ARCHITECTURES = {"SEQ_CLS": "ForSequenceClassification", "TOKEN_CLS": "ForToken
 def load_with_head(
     auto_class: Any,
     folder: Path,
-    tuning: Tuning,
+    settings: Settings,
+    context: TaskContext,
     classes: Sequence[str],
     *,
     task_type: str,
     rank: int | None,
     bf16: bool,
-    lora_layers: int | None = None,
-    needs_trained_head: bool = False,
     initialize: Callable[[Any, Any], None] | None = None,
-    **settings: Any,
+    **config_values: Any,
 ) -> tuple[Any, Any]:
     """Return the model and its tokenizer; `list_classes` gives the order of the head's outputs.
 
@@ -45,9 +44,8 @@ def load_with_head(
 
     Args:
         task_type: PEFT's name for the task, SEQ_CLS or TOKEN_CLS.
-        needs_trained_head: Whether to refuse a base model without such a head.
         initialize: Sets a new head's first weights, given the model and the tokenizer.
-        settings: Further values for the model's config.
+        config_values: Further values for the model's config.
 
     Raises:
         ContractError: ModelUnsupported or BadParameter.
@@ -56,21 +54,22 @@ def load_with_head(
     order = _match_classes(config, classes, _ARCHITECTURES[task_type])
     config.id2label = dict(enumerate(order or classes))
     config.label2id = {name: at for at, name in config.id2label.items()}
-    config.update(settings)
+    config.update(config_values)
     options = {"config": config, "ignore_mismatched_sizes": True}
     model, tokenizer, missing = load_pretrained(
-        auto_class, folder, tuning, KIND, bf16=bf16, frozen=rank is not None, **options
+        auto_class, folder, settings, KIND, bf16=bf16, frozen=rank is not None, **options
     )
     head = _list_head_modules(model, missing)
+    # The base model's own head will be scored, rather than a trained or stored one.
+    needs_trained_head = settings.evaluate_only and not context.has_global_model
     if needs_trained_head and (order is None or missing):
         problem = "has no trained head for exactly recipe.labels, and rounds: 0 trains none"
         raise unsupported_error(problem, "a model that was fine-tuned for these labels")
-    prepare_tokenizer(model, tokenizer, tuning)
-    task = read_task()
-    if initialize and order is None and (task is None or task.model is None):
+    prepare_tokenizer(model, tokenizer, settings)
+    if initialize and order is None and not context.has_global_model:
         initialize(model, tokenizer)
     if rank is not None:
-        model = add_lora(model, tuning, rank, task_type, layers=lora_layers, modules_to_save=head)
+        model = add_lora(model, settings, context, rank, task_type, modules_to_save=head)
         for weight in model.parameters():
             if weight.requires_grad:  # bfloat16 would round the head's small steps away
                 weight.data = weight.data.float()
@@ -113,13 +112,13 @@ def _list_head_modules(model: Any, missing: set[str]) -> list[str]:
     return head
 
 
-def prepare_tokenizer(model: Any, tokenizer: Any, tuning: Tuning) -> None:
+def prepare_tokenizer(model: Any, tokenizer: Any, settings: Settings) -> None:
     """Make the exported tokenizer pad and truncate as the training does."""
     if not tokenizer.is_fast or not (tokenizer.pad_token or tokenizer.eos_token):
         raise unsupported_error("has no tokenizer.json with a padding or an EOS token", KIND)
     tokenizer.pad_token = tokenizer.pad_token or tokenizer.eos_token
     model.config.get_text_config().pad_token_id = model.config.pad_token_id = tokenizer.pad_token_id
-    limit = limit_length(model, tuning.max_length)
+    limit = limit_length(model, settings.max_length)
     # RoBERTa and its relatives number their positions from after the padding token's id.
     positions = getattr(getattr(model.base_model, "embeddings", None), "position_embeddings", None)
     if getattr(positions, "padding_idx", None) is not None:

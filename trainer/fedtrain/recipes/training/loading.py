@@ -11,8 +11,8 @@ from transformers import AutoTokenizer, BitsAndBytesConfig
 
 from fedtrain import compat
 from fedtrain.errors import ContractError
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.mapped_weights import keep_mapped
-from fedtrain.recipes.training.settings import Tuning
 
 NO_CODE: dict[str, Any] = {"trust_remote_code": False, "local_files_only": True}
 
@@ -28,7 +28,7 @@ def has_fast_bf16() -> bool:
 def load_pretrained(
     auto_class: Any,
     folder: Path,
-    tuning: Tuning,
+    settings: Settings,
     kind: str,
     *,
     bf16: bool,
@@ -49,11 +49,11 @@ def load_pretrained(
 
     Raises:
         ContractError: The folder holds no such model (ModelUnsupported), or the model does not fit
-            `tuning` (BadParameter).
+            `settings` (BadParameter).
     """
     dtype = torch.bfloat16 if bf16 and frozen else torch.float32
-    options |= NO_CODE | (_build_4bit_options(dtype) if tuning.quantization else {})
-    mapping = keep_mapped(folder, dtype) if tuning.fsdp else contextlib.nullcontext()
+    options |= NO_CODE | (_build_4bit_options(dtype) if settings.quantization else {})
+    mapping = keep_mapped(folder, dtype) if settings.fsdp else contextlib.nullcontext()
     with explain_failure(kind), mapping:
         model, report = auto_class.from_pretrained(
             folder, dtype=dtype, use_safetensors=True, output_loading_info=True, **options

@@ -14,9 +14,8 @@ from fedtrain.errors import ContractError
 from fedtrain.files.adapter_config import MERGEABLE_QUANTIZATIONS
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.model_config import parse_object
-from fedtrain.recipes.training.settings import Tuning
-from fedtrain.recipes.training.stored_model import read_global_file
-from fedtrain.supervisor.task_reader import read_task
+from fedtrain.recipes.settings import Settings
+from fedtrain.recipes.training.context import TaskContext
 
 _TARGET_KEYS = ("target_modules", "target_parameters", "rank_pattern", "alpha_pattern")
 _TEXT_MODELS = ("language_model", "text_model")
@@ -24,32 +23,26 @@ _INSIDE_MAMBA = {"out_proj", "x_proj", "dt_proj"}
 
 
 def add_lora(
-    model: Any,
-    tuning: Tuning,
-    rank: int,
-    task_type: str,
-    *,
-    layers: int | None = None,
-    **options: Any,
+    model: Any, settings: Settings, context: TaskContext, rank: int, task_type: str, **options: Any
 ) -> Any:
     """Wrap `model` for one of PEFT's task types. `options` are further arguments of LoraConfig.
 
-    With `layers`, only that many transformer layers below the output get an adapter.
+    With `lora_layers`, only that many transformer layers below the output get an adapter.
 
     Raises ContractError (BadParameter, ModelUnsupported).
     """
     from peft import LoraConfig, get_peft_model  # tasks without an adapter start sooner
 
-    if tuning.adapter is not None:
-        stored: Any = LoraConfig.from_pretrained(str(tuning.adapter))
+    if context.adapter is not None:
+        stored: Any = LoraConfig.from_pretrained(str(context.adapter))
         stored.inference_mode, stored.base_model_name_or_path = False, None
         with _skip_bitsandbytes():
             return get_peft_model(model, stored)
-    task = read_task()
-    names = [] if tuning.target_modules == ("all-linear",) else list(tuning.target_modules)
+    layers = settings.lora_layers
+    names = [] if settings.target_modules == ("all-linear",) else list(settings.target_modules)
     unfit = _find_unfit(model)
     is_plain = not (layers or unfit or _find_experts(model)) and _find_text_model(model) is model
-    initial = None if is_plain else _read_initial_targets()
+    initial = None if is_plain else _read_initial_targets(context)
     if initial is not None and not layers:
         targets = initial
     elif is_plain:
@@ -59,9 +52,9 @@ def add_lora(
         _check_names(model, names)
         adapted_before = set(initial["target_modules"]) if initial else set()
         targets = _choose(model, names, layers, unfit - adapted_before)
-    if task is None or task.model is None:  # A training that has begun may continue.
-        _check_new_training(model, targets, task)
-    alpha: Any = tuning.lora_alpha or 2 * rank
+    if not context.has_global_model:  # A training that has begun may continue.
+        _check_new_training(model, targets, context.task)
+    alpha: Any = settings.lora_alpha or 2 * rank
     config = LoraConfig(r=rank, lora_alpha=alpha, task_type=task_type, **targets, **options)
     try:
         with _skip_bitsandbytes():
@@ -110,9 +103,9 @@ def _skip_bitsandbytes() -> Iterator[None]:
         forget_answers()
 
 
-def _read_initial_targets() -> dict[str, Any] | None:
+def _read_initial_targets(context: TaskContext) -> dict[str, Any] | None:
     """The targets of the training's adapter, which an earlier version may have chosen otherwise."""
-    config = parse_object(read_global_file(CONFIG_FILE) or "")
+    config = parse_object(context.read_global_file(CONFIG_FILE) or "")
     if not isinstance(config.get("target_modules"), list):
         return None
     return {key: config[key] for key in _TARGET_KEYS if config.get(key) is not None}

@@ -10,12 +10,10 @@ from typing import Any
 import torch
 from torch.distributed.tensor import DTensor
 
-from fedtrain.contract import RECIPES
 from fedtrain.contract.passes import FRAGMENTATION, Shape, is_ample
 from fedtrain.errors import ContractError
 from fedtrain.recipes.training.activations import disable_checkpointing, enable_checkpointing
 from fedtrain.recipes.training.recipe import Recipe
-from fedtrain.supervisor.task_reader import read_task, runs_local_only
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +28,7 @@ class MemoryProbe:
         reserved: The bytes that a step will need besides the pass, and that are not yet allocated.
     """
 
-    recipe: Recipe
+    recipe: Recipe[Any]
     device: torch.device
     run_pass: Callable[[Shape], object]
     is_sharded: bool
@@ -175,21 +173,20 @@ def count_trained_bytes(model: Any) -> int:
     return sum((one.to_local() if isinstance(one, DTensor) else one).nbytes for one in trained)
 
 
-def out_of_memory_error(recipe: Recipe, shape: Shape, device: torch.device) -> ContractError:
+def out_of_memory_error(recipe: Recipe[Any], shape: Shape, device: torch.device) -> ContractError:
     """The error for a made-up pass that does not fit, with the remedies that are left."""
-    (rows, width), args, is_gpu = shape, recipe.args, device.type == "cuda"
-    task, settings = read_task(), RECIPES[recipe.name].settings
-    is_private = runs_local_only() or (task is not None and task.budget is not None)
-    is_frozen = "freezeBase" in settings and args.freeze_base
-    is_shrunk = is_frozen or recipe.tuning.fsdp or recipe.tuning.quantization is not None
+    (rows, width), settings, is_gpu = shape, recipe.settings, device.type == "cuda"
+    known, is_private = settings.info.settings, recipe.context.is_private
+    is_frozen = getattr(settings, "freeze_base", False)
+    is_shrunk = is_frozen or settings.fsdp or settings.quantization is not None
     remedies = {
-        "lower or remove recipe.microBatchSize": rows > 1 and args.micro_batch_size,
-        "remove recipe.keepActivations": is_gpu and args.keep_activations,
+        "lower or remove recipe.microBatchSize": rows > 1 and settings.micro_batch_size,
+        "remove recipe.keepActivations": is_gpu and settings.keep_activations,
         "lower recipe.maxLength": True,
         "set recipe.gradientCheckpointing": not is_gpu and not is_frozen,
-        "add spec.adapters": not args.lora and not is_frozen,
-        "set recipe.freezeBase": "freezeBase" in settings and not args.lora and not is_shrunk,
-        "set recipe.quantization": "quantization" in settings and args.lora and not is_shrunk,
+        "add spec.adapters": not settings.lora and not is_frozen,
+        "set recipe.freezeBase": "freezeBase" in known and not settings.lora and not is_shrunk,
+        "set recipe.quantization": "quantization" in known and settings.lora and not is_shrunk,
         "set recipe.fsdp on several GPUs": is_gpu and not is_private and not is_shrunk,
     }
     advice = ", ".join(remedy for remedy, applies in remedies.items() if applies)

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch.nn import functional
@@ -12,7 +13,6 @@ from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.training.batches import (
     Batch,
     Records,
-    pad_records,
     split_batch,
     widen_batch,
 )
@@ -36,11 +36,11 @@ class MicroBatches:
     A row that is longer than `tokens` gets a pass of its own.
     """
 
-    def __init__(self, recipe: Recipe, device: torch.device, size: int | None) -> None:
-        self._recipe, self._device = recipe, device
+    def __init__(self, recipe: Recipe[Any], device: torch.device, size: int | None) -> None:
+        self._recipe, self._objective, self._device = recipe, recipe.objective, device
         self.size, self.tokens = size, _TOKENS[device.type]
         # A head on stored features reads no tokens, and takes hardly any memory.
-        self.needs_fitting = device.type == "cuda" and "features" not in recipe.make_up(2)
+        self.needs_fitting = device.type == "cuda" and "features" not in self._objective.make_up(2)
         self.is_measured = False
         self._tried_rows: int | None = None
         self._rounds_widths = self.needs_fitting and not _has_long_rope(recipe.model)
@@ -60,14 +60,15 @@ class MicroBatches:
             waste=_PADDING_PER_PASS[self._device.type],
             widths=self.round_width,
             answers=self._measure_answers(batch),
+            together=self._objective.rows_together,
         )
         return [self._fit_answers(part) for part in parts]
 
     def _measure_answers(self, batch: Batch) -> list[int]:
         """The width that each row needs in the decoder, if that is separate."""
-        if not self._recipe.has_separate_answers:
+        if not self._objective.has_separate_answers:
             return []
-        return [self.round_width(count) for count in self._recipe.count_targets(batch).tolist()]
+        return [self.round_width(count) for count in self._objective.count_targets(batch).tolist()]
 
     def _fit_answers(self, batch: Batch) -> Batch:
         """Trim or pad separate answers to their own width, instead of that of the prompts."""
@@ -78,9 +79,11 @@ class MicroBatches:
 
     def find_longest(self, records: Records) -> int:
         """The length of the longest sequence that the model reads."""
+        names = ["input_ids"]
+        if self._objective.has_separate_answers:
+            names.append("labels")
         if isinstance(records, TokenDataset) and records.longest is not None:
-            return max(records.longest) if self._recipe.has_separate_answers else records.longest[0]
-        names = ("input_ids", "labels") if self._recipe.has_separate_answers else ("input_ids",)
+            return max(records.longest[: len(names)])
         rows = (row for at in range(len(records)) for row in split_record(records[at]))
         return max(len(row[name]) for row in rows for name in names)
 
@@ -99,10 +102,10 @@ class MicroBatches:
         """The most demanding batch of a shape, in which attention needs a mask."""
         rows, width = shape
         if pack and width > 2:
-            batch = pad_records(map(self._recipe.make_up, (width - 2, 2)))
+            batch = self._objective.collate(map(self._objective.make_up, (width - 2, 2)))
             return pack_batch(batch, size=None, tokens=width)[0]
         lengths = [width] * (rows - 1) + [width - 1]
-        return widen_batch(pad_records(map(self._recipe.make_up, lengths)), width)
+        return widen_batch(self._objective.collate(map(self._objective.make_up, lengths)), width)
 
     def fit_tokens(self, probe: MemoryProbe, max_length: int, *, pack: bool = False) -> None:
         """Lower `tokens` to what fits the GPU; collective."""

@@ -13,7 +13,7 @@ from fedtrain.recipes.training.recipe import Recipe
 _SPECIAL_TOKENS = ("bos_token_id", "eos_token_id", "pad_token_id")
 
 
-def prepare_files(recipe: Recipe) -> dict[str, str]:
+def prepare_files(recipe: Recipe[Any]) -> dict[str, str]:
     """Give the model its tokenizer's special tokens, and return the files of both.
 
     Raises ContractError (ModelUnsupported) if the model is quantized so that it cannot be trained.

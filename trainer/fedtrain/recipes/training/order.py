@@ -12,11 +12,13 @@ from dataclasses import asdict, dataclass
 
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic
+from fedtrain.contract import describe_shortfall
 from fedtrain.distributed.collective import Ranks
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
 from fedtrain.participant.round import Round, get_task
-from fedtrain.recipes.training.settings import Tuning
+from fedtrain.recipes.settings import Settings
+from fedtrain.recipes.training.context import TaskContext
 
 POSITION_FILE = "position.json"
 
@@ -32,26 +34,34 @@ class Slice:
     count: int
 
 
-def choose_slice(
-    rnd: Round, tuning: Tuning, available: int, ranks: Ranks, *, reshuffles: bool
-) -> Slice:
-    """The most that the round trains on; collective.
+class Order:
+    """Each round continues the order of the one before it."""
 
-    Args:
-        reshuffles: Whether each round has an order of its own, as it had before 0.5.0.
-    """
-    number, count = rnd.number, tuning.find_position(1, available)
-    if reshuffles or rnd.final:  # Personal fine-tuning has a length of its own.
-        return Slice(number=number, first=number, start=0, count=count)
-    if tuning.seconds is None:
-        start = tuning.find_position(number - 1, available)
-        end = tuning.find_position(number, available)
-        return Slice(number=number, first=1, start=start, count=end - start)
-    last: Slice | None = ranks.broadcast(_read_last_slice(rnd) if ranks.rank == 0 else None)
-    if last is None:
-        return Slice(number=number, first=number, start=0, count=count)
-    start = last.start if last.number == number else last.start + last.count
-    return Slice(number=number, first=last.first, start=start, count=count)
+    def choose_slice(self, rnd: Round, settings: Settings, available: int, ranks: Ranks) -> Slice:
+        """The most that the round trains on; collective."""
+        number, count = rnd.number, settings.find_position(1, available)
+        if rnd.final:  # Personal fine-tuning has a length of its own.
+            return Slice(number=number, first=number, start=0, count=count)
+        if settings.seconds is None:
+            start = settings.find_position(number - 1, available)
+            end = settings.find_position(number, available)
+            return Slice(number=number, first=1, start=start, count=end - start)
+        last: Slice | None = ranks.broadcast(_read_last_slice(rnd) if ranks.rank == 0 else None)
+        if last is None:
+            return Slice(number=number, first=number, start=0, count=count)
+        start = last.start if last.number == number else last.start + last.count
+        return Slice(number=number, first=last.first, start=start, count=count)
+
+    def find_warning(
+        self, rnd: Round, settings: Settings, available: int, context: TaskContext
+    ) -> str | None:
+        """Say if the training will not learn from all of the `available` records."""
+        if context.is_private or rnd.final or settings.seconds is not None:
+            return None
+        drawn = settings.find_position(settings.rounds, available)
+        if shortfall := describe_shortfall(drawn, available):
+            return f"{shortfall}; to learn from all, raise spec.rounds, recipe.steps or epochs"
+        return None
 
 
 def save_slice(rnd: Round, trained: Slice) -> None:

@@ -20,11 +20,11 @@ from fedtrain.participant.round import (
     end_checkpoints,
     get_head_start,
 )
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training import order
 from fedtrain.recipes.training.batches import Batch, Records, RoundBatches
 from fedtrain.recipes.training.optimizer import create_optimizer, set_learning_rate
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import Tuning
 from fedtrain.recipes.training.time_limit import TimeLimit
 from fedtrain.supervisor.progress import tracker
 
@@ -77,18 +77,19 @@ class OrdinaryLoop:
         warn: Callable[[str], None] | None = None,
     ) -> None:
         self._runner, self._recipe, self._warn = runner, runner.recipe, warn or runner.log
-        self._recipe.may_mix_rows = True
+        self._objective = self._recipe.objective
+        self._objective.may_mix_rows = True
         self._wants_head_start = head_start
         self._fitted_tokens: int | None = None
         self.optimizer = create_optimizer(self._recipe.model)
 
-    def train_round(self, rnd: Round, records: Records, tuning: Tuning) -> None:
+    def train_round(self, rnd: Round, records: Records, settings: Settings) -> None:
         """Train and submit a round, or the rest of an interrupted one; collective."""
         runner = self._runner
         ahead = get_head_start(rnd) if self._wants_head_start else None
-        goes_ahead = ahead is not None and tuning.seconds is not None and ahead.may_follow()
-        progress, clock = self._resume(rnd, records, tuning, ahead)
-        own, batches = self._draw_batches(rnd, records, tuning, done=progress.steps)
+        goes_ahead = ahead is not None and settings.seconds is not None and ahead.may_follow()
+        progress, clock = self._resume(rnd, records, settings, ahead)
+        own, batches = self._draw_batches(rnd, records, settings, done=progress.steps)
         part = "fine-tuning" if rnd.final else f"round {rnd.number}"
         recent: list[float] = []
         in_a_row = 0
@@ -98,8 +99,8 @@ class OrdinaryLoop:
         for batch in batches:
             if clock.is_over:
                 break
-            scale = _scale_rate(rnd, tuning, progress.steps, len(batches), clock.seconds)
-            loss, tokens = self._advance(batch, tuning.learning_rate * scale, progress, clock)
+            scale = _scale_rate(rnd, settings, progress.steps, len(batches), clock.seconds)
+            loss, tokens = self._advance(batch, settings.learning_rate * scale, progress, clock)
             if loss is None:
                 in_a_row += 1
                 runner.log(f"{part}, step {progress.steps}: skipped, as its gradient is not finite")
@@ -109,14 +110,16 @@ class OrdinaryLoop:
                 rnd.alive()
                 continue
             in_a_row = 0
-            left = None if clock.limit is None else max(0.0, clock.limit - clock.seconds)
-            total = len(batches) if left is None else None
+            if clock.limit is None:
+                total, left = len(batches), None
+                share = f" of {total}"
+            else:
+                total, left = None, max(0.0, clock.limit - clock.seconds)
+                share = f", {clock.seconds:.0f} of {clock.limit} s"
             tracker.report(progress.steps, total, loss=loss, tokens=tokens, seconds_left=left)
             rnd.step()
             recent.append(loss)
             if progress.steps % LOGGED_STEPS == 0:
-                time = f", {clock.seconds:.0f} of {clock.limit} s"
-                share = f" of {len(batches)}" if clock.limit is None else time
                 mean = sum(recent) / len(recent)
                 runner.log(f"{part}, step {progress.steps}{share}: loss {mean:.4f}")
                 recent.clear()
@@ -127,52 +130,54 @@ class OrdinaryLoop:
         if progress.skipped:
             share = f"{progress.skipped} of {progress.steps} steps"
             self._warn(f"{part} skipped {share}, because the gradient was not finite")
-        if tuning.seconds is not None and runner.ranks.rank == 0:
-            order.save_slice(rnd, replace(own, count=progress.steps * tuning.batch_size))
+        if settings.seconds is not None and runner.ranks.rank == 0:
+            order.save_slice(rnd, replace(own, count=progress.steps * settings.batch_size))
         samples = progress.tokens if rnd.unit == "Tokens" else len(records)
         metrics = {"loss": progress.losses / taken}
         rnd.submit(samples=samples, steps=taken, metrics=metrics)
-        if ahead is not None and goes_ahead and rnd.number < tuning.rounds:
-            self._take_head_start(rnd, records, tuning, ahead)
+        if ahead is not None and goes_ahead and rnd.number < settings.rounds:
+            self._take_head_start(rnd, records, settings, ahead)
 
     def _take_head_start(
-        self, rnd: Round, records: Records, tuning: Tuning, ahead: HeadStart
+        self, rnd: Round, records: Records, settings: Settings, ahead: HeadStart
     ) -> None:
         """Take the first steps of the round after `rnd`, until a task arrives; collective."""
-        assert tuning.seconds is not None, "only a round with a duration has a head start"
+        assert settings.seconds is not None, "only a round with a duration has a head start"
         end_checkpoints(rnd)
         if ahead.is_interrupted():
             return
         runner, following = self._runner, replace(rnd, number=rnd.number + 1)
         runner.log(f"taking a head start into round {following.number}")
-        _, batches = self._draw_batches(following, records, tuning, done=0)
+        _, batches = self._draw_batches(following, records, settings, done=0)
         progress = _Progress(pass_tokens=runner.micro_batches.tokens)
-        clock = TimeLimit(HEAD_START_SHARE * tuning.seconds, runner.ranks)
+        clock = TimeLimit(HEAD_START_SHARE * settings.seconds, runner.ranks)
         with ahead.record(progress=progress, clock=clock):
             clock.start()
             for batch in batches:
                 rnd.alive()  # The task is over, so only the hang detection hears of these steps.
-                scale = _scale_rate(following, tuning, progress.steps, len(batches), clock.seconds)
-                loss, _ = self._advance(batch, tuning.learning_rate * scale, progress, clock)
+                scale = _scale_rate(
+                    following, settings, progress.steps, len(batches), clock.seconds
+                )
+                loss, _ = self._advance(batch, settings.learning_rate * scale, progress, clock)
                 # Only a task can fail, so the next round finds out whether a bad gradient lasts.
                 if loss is None or clock.is_over or ahead.is_interrupted():
                     break
         runner.log(f"the head start ended after step {progress.steps}, {clock.seconds:.1f} s")
 
     def _resume(
-        self, rnd: Round, records: Records, tuning: Tuning, ahead: HeadStart | None
+        self, rnd: Round, records: Records, settings: Settings, ahead: HeadStart | None
     ) -> tuple[_Progress, TimeLimit]:
         """Size the micro-batches, and continue from a checkpoint or else from a head start."""
         runner = self._runner
         if self._fitted_tokens is None:
             self._fitted_tokens = runner.fit_training(
                 records,
-                tuning,
+                settings,
                 has_moments=any(self.optimizer.state.values()),
                 spare_copies=int(ahead is not None and ahead.is_resident),
             )
         progress = _Progress(pass_tokens=self._fitted_tokens)
-        clock = TimeLimit(tuning.seconds, runner.ranks)
+        clock = TimeLimit(settings.seconds, runner.ranks)
         rnd.resume(optimizer=self.optimizer, progress=progress, clock=clock)
         if ahead is not None and progress.steps:
             ahead.drop()  # The checkpoint has the round's first steps already.
@@ -185,21 +190,22 @@ class OrdinaryLoop:
         return progress, clock
 
     def _draw_batches(
-        self, rnd: Round, records: Records, tuning: Tuning, *, done: int
+        self, rnd: Round, records: Records, settings: Settings, *, done: int
     ) -> tuple[order.Slice, RoundBatches]:
         """The round's records, and this rank's batches after the first `done`; collective."""
-        ranks, reshuffles = self._runner.ranks, self._recipe.began_before_0_5
-        own = order.choose_slice(rnd, tuning, len(records), ranks, reshuffles=reshuffles)
+        ranks = self._runner.ranks
+        own = self._recipe.order.choose_slice(rnd, settings, len(records), ranks)
         return own, RoundBatches(
             records=records,
             count=own.count,
-            batch_size=tuning.batch_size,
+            batch_size=settings.batch_size,
             seed=derive_seed(rnd, own.first),
             start=own.start,
             rank=ranks.rank,
             world=ranks.world,
             done=done,
             balances=self._recipe.optimizes_steps,
+            collate=self._objective.collate,
         )
 
     def _advance(
@@ -234,9 +240,9 @@ class OrdinaryLoop:
         """
         runner, model = self._runner, self._model
         targets, tokens = runner.sum_ranks(
-            int(self._recipe.count_targets(batch).sum()), int(batch["attention_mask"].sum())
+            int(self._objective.count_targets(batch).sum()), int(batch["attention_mask"].sum())
         )
-        if self._recipe.has_separate_answers:
+        if self._objective.has_separate_answers:
             tokens += targets
         # The ranks' gradients are averaged, so each rank divides by the mean number of targets.
         divisor = max(targets, 1) / runner.ranks.world
@@ -266,12 +272,12 @@ def _not_finite_error() -> DataError:
     return DataError("NotFinite", f"{cause}; {remedy}")
 
 
-def _scale_rate(rnd: Round, tuning: Tuning, step: int, steps: int, seconds: float) -> float:
+def _scale_rate(rnd: Round, settings: Settings, step: int, steps: int, seconds: float) -> float:
     """The factor of the learning rate after `step` of the round's `steps`, which took `seconds`."""
     # Personal fine-tuning comes after the schedule has ended, so it gets one of its own.
-    before, rounds = (0, 1) if rnd.final else (rnd.number - 1, tuning.rounds)
-    if tuning.seconds is None:
-        return tuning.scale_learning_rate(before * steps + step, rounds * steps)
+    before, rounds = (0, 1) if rnd.final else (rnd.number - 1, settings.rounds)
+    if settings.seconds is None:
+        return settings.scale_learning_rate(before * steps + step, rounds * steps)
     # Participants take different numbers of steps, so the schedule counts milliseconds.
-    now, end = before * tuning.seconds + seconds, rounds * tuning.seconds
-    return tuning.scale_learning_rate(round(1000 * now), round(1000 * end))
+    now, end = before * settings.seconds + seconds, rounds * settings.seconds
+    return settings.scale_learning_rate(round(1000 * now), round(1000 * end))

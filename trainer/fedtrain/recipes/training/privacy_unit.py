@@ -6,27 +6,28 @@ fails. Only the formats of the files do, and the owner answers the rest.
 
 import os
 from pathlib import Path
+from typing import Any
 
 from fedtrain.checkpoint import round_state
 from fedtrain.contract import CONFIRM_UNIT_ENV, UNIT_UNCONFIRMED, ParticipantTask
 from fedtrain.errors import DataError
 from fedtrain.privacy import budget
-from fedtrain.recipes.data import DataOptions, Encoder
 from fedtrain.recipes.data.files import find_files
+from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.data.tokenizing import FILES
 
 CHECKED_FILE = "unit-checked"
 """An empty file on the scratch volume, from before the first update that this version trains."""
 
 
-def check_unit(task: ParticipantTask, folder: Path, options: DataOptions, encoder: Encoder) -> None:
+def check_unit(task: ParticipantTask, folder: Path, reader: Reader[Any, Any]) -> None:
     """Raises DataError (PrivacyUnitUnconfirmed) if the owner must first look at the people."""
     if (round_state.participant_folder(task) / CHECKED_FILE).exists():
         return
     is_confirmed = os.environ.get(CONFIRM_UNIT_ENV) == task.uid
-    if options.counts_without_ids and not is_confirmed and budget.has_trained(task):
-        names = find_files(folder, options.files, FILES, encoder.extensions)
-        if any(encoder.has_sentences(folder / name) for name in names):
+    if reader.options.counts_without_ids and not is_confirmed and budget.has_trained(task):
+        names = find_files(folder, reader.options.files, FILES, reader.layouts)
+        if any(reader.has_sentences(folder / name) for name in names):
             raise DataError(
                 UNIT_UNCONFIRMED,
                 "in earlier rounds, each CoNLL sentence without an id counted as a person, so "

@@ -11,13 +11,13 @@ from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round, begin_private_steps
 from fedtrain.privacy.local_metrics import log_step
 from fedtrain.privacy.steps import PrivateSteps
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.batches import Records
 from fedtrain.recipes.training.optimizer import create_optimizer, set_learning_rate
 from fedtrain.recipes.training.ordinary import LOGGED_STEPS
 from fedtrain.recipes.training.private_data import FailedPasses
 from fedtrain.recipes.training.private_passes import PrivatePasses
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import Tuning
 
 
 class PrivateLoop:
@@ -29,12 +29,12 @@ class PrivateLoop:
         self.failures = FailedPasses(task)
         self.passes = PrivatePasses(runner, self.optimizer, self.failures)
 
-    def train_round(self, rnd: Round, records: Any, tuning: Tuning) -> None:
+    def train_round(self, rnd: Round, records: Any, settings: Settings) -> None:
         """Train and submit a round, or the rest of an interrupted one; collective.
 
         records: `Records` that also have `list_patients`.
         """
-        check_private_tuning(tuning)
+        check_private_settings(settings)
         runner, model = self._runner, self._runner.recipe.model
         steps = begin_private_steps(
             rnd,
@@ -42,16 +42,18 @@ class PrivateLoop:
             self.optimizer,
             records=len(records),
             patients=records.list_patients(),
-            batch=tuning.batch_size,
-            epochs=1 if tuning.steps else tuning.epochs,
-            steps=tuning.steps,
+            batch=settings.batch_size,
+            epochs=1 if settings.steps else settings.epochs,
+            steps=settings.steps,
         )
         losses, count = logged = rnd.resume(optimizer=self.optimizer).get("losses", (0.0, 0))
-        before, total = (rnd.number - 1) * steps.planned, tuning.rounds * steps.planned
+        before, total = (rnd.number - 1) * steps.planned, settings.rounds * steps.planned
         model.train()
         runner.watch_steps(rnd)
         while steps.taken < steps.planned:
-            rate = tuning.learning_rate * tuning.scale_learning_rate(before + steps.taken, total)
+            rate = settings.learning_rate * settings.scale_learning_rate(
+                before + steps.taken, total
+            )
             set_learning_rate(self.optimizer, rate)
             added, drawn = self._take_step(rnd, steps, records)
             losses, count = losses + added, count + drawn
@@ -81,9 +83,9 @@ class PrivateLoop:
         return self._runner.sum_ranks(total, count)
 
 
-def check_private_tuning(tuning: Tuning) -> None:
+def check_private_settings(settings: Settings) -> None:
     """Refuse what the operator refuses too, because a site cannot rely on the coordinator."""
-    fields = {"duration": tuning.seconds, "packing": tuning.packing, "fsdp": tuning.fsdp}
+    fields = {"duration": settings.seconds, "packing": settings.packing, "fsdp": settings.fsdp}
     for name, value in fields.items():
         if value:
             message = f"a privacy budget does not work with recipe.{name}; remove it"

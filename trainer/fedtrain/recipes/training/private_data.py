@@ -6,6 +6,7 @@ $FEDTRAIN_LEDGER/records.json, data-files.json                  for a site's age
 
 import os
 from pathlib import Path
+from typing import Any
 
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic
@@ -27,7 +28,11 @@ from fedtrain.supervisor import trial_notes
 
 
 def prepare_openly(
-    task: ParticipantTask, folder: Path, options: DataOptions, encoder: Encoder, cache: Path
+    task: ParticipantTask,
+    folder: Path,
+    options: DataOptions,
+    encoder: Encoder[Any, Any],
+    cache: Path,
 ) -> tuple[Split | None, Split | None]:
     """Like `prepare_splits`, but `DATA_LOG` gets a copy of the log, and the lines that quote."""
 
@@ -48,7 +53,11 @@ def prepare_openly(
 
 
 def prepare_privately(
-    task: ParticipantTask, folder: Path, options: DataOptions, encoder: Encoder, cache: Path
+    task: ParticipantTask,
+    folder: Path,
+    options: DataOptions,
+    encoder: Encoder[Any, Any],
+    cache: Path,
 ) -> tuple[Split | None, Split | None]:
     """Like `prepare_splits`, but counts, file names and line numbers go to `DATA_LOG` only."""
 

@@ -12,14 +12,14 @@ from fedtrain.common.silence import discard_output
 from fedtrain.privacy.model_snapshot import ModelSnapshot
 from fedtrain.privacy.record_gradients import take_gradients
 from fedtrain.privacy.steps import PrivateSteps, list_trained
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.architectures import find_obstacle
-from fedtrain.recipes.training.batches import Batch, Record, pad_records, split_batch
+from fedtrain.recipes.training.batches import Batch, Record, split_batch
 from fedtrain.recipes.training.groups import Grouping, differentiate_rows, pad_group, plan_grouping
 from fedtrain.recipes.training.memory import out_of_memory_error
 from fedtrain.recipes.training.packing import overwrite_prefix
 from fedtrain.recipes.training.private_data import FailedPasses
 from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.settings import Tuning
 
 
 class PrivatePasses:
@@ -29,6 +29,7 @@ class PrivatePasses:
         self, runner: ModelRunner, optimizer: torch.optim.Optimizer, failures: FailedPasses
     ) -> None:
         self.recipe, self._runner, self._micro_batches = runner.recipe, runner, runner.micro_batches
+        self._objective = self.recipe.objective
         self._optimizer, self._failures = optimizer, failures
         self._rehearsed = 0
         self._grouping = Grouping()
@@ -38,12 +39,12 @@ class PrivatePasses:
         # With FrozenA, `rounds` freezes some of the optimizer's weights after it was built.
         return list_trained(self._optimizer)
 
-    def rehearse(self, tuning: Tuning) -> None:
+    def rehearse(self, settings: Settings) -> None:
         """Make the most demanding passes, so that no real record is the first to fail.
 
         Raises ContractError (OutOfMemory).
         """
-        length = self.recipe.limit_length(tuning.max_length)
+        length = self.recipe.limit_length(settings.max_length)
         if length <= self._rehearsed:
             return
         model = self.recipe.model
@@ -53,8 +54,8 @@ class PrivatePasses:
             self._begin_step()
             # On a GPU, a record just below the limit is padded, and so also needs a mask.
             padded = [length - 1] if self._micro_batches.round_width(length - 1) >= length else []
-            records = [self.recipe.make_up(own) for own in (*padded, length)]
-            if prefix := self.recipe.cached_prefix:
+            records = [self._objective.make_up(own) for own in (*padded, length)]
+            if prefix := self._objective.cached_prefix:
                 records.append(overwrite_prefix(records[-1], prefix))
             for record in records:
                 with self._reserve_memory():
@@ -73,18 +74,18 @@ class PrivatePasses:
 
     def _rehearse_groups(self, length: int) -> Grouping:
         """How records of at most `length` tokens will share passes, if they can."""
-        most, prefix = self._micro_batches.size, self.recipe.cached_prefix
+        most, prefix = self._micro_batches.size, self._objective.cached_prefix
         grouping = plan_grouping(length, self._trained, most=most, prefix=prefix)
         obstacle = find_obstacle(self.recipe.model)
         if obstacle is None and grouping.widths:
             width = grouping.widths[-1]
-            records = [self.recipe.make_up(width - 1)] * grouping.count_fitting(width)
+            records = [self._objective.make_up(width - 1)] * grouping.count_fitting(width)
             try:
                 # A narrower pass has no more tokens, but the gradients of more records.
                 with self._reserve_memory(gradients=grouping.size):
                     self._differentiate(records, width)
                 if width := min(grouping.list_cached_widths(), default=0):
-                    record = overwrite_prefix(self.recipe.make_up(width), prefix)
+                    record = overwrite_prefix(self._objective.make_up(width), prefix)
                     self._differentiate([record, record], width)
             except Exception as error:
                 obstacle = f"a pass over made-up records failed with {error!r}"
@@ -107,7 +108,7 @@ class PrivatePasses:
 
     def _begin_step(self) -> None:
         with self._runner.autocast():
-            self.recipe.begin_private_step()
+            self._objective.begin_private_step()
 
     def add_to_step(self, steps: PrivateSteps, records: Sequence[Record]) -> Iterator[Tensor]:
         """Add the gradients of this rank's share of a step, and yield the losses of each pass.
@@ -149,22 +150,28 @@ class PrivatePasses:
         for weight in trained:
             weight.grad = None
         with self._runner.autocast():
-            loss = self._compute_mean_loss(self._runner.move(pad_records(records)))
+            loss = self._compute_mean_loss(self._runner.move(self._objective.collate(records)))
         loss.backward()
         return take_gradients(trained), loss.detach().reshape(1)
 
     def _compute_mean_loss(self, inputs: Batch) -> Any:
-        targets = self.recipe.count_targets(inputs).sum()
+        targets = self._objective.count_targets(inputs).sum()
 
         def compute(part: Batch) -> Tensor:
-            return self.recipe.compute_losses(self.recipe.model, part).sum() / targets
+            return self._objective.compute_losses(self.recipe.model, part).sum() / targets
 
         batches = self._micro_batches
         if len(inputs["labels"]) == 1:
             return compute(batches.widen(inputs))
         # A record with many rows must not need more memory than the rehearsal has tried, so the
         # backward pass computes the activations of each part again.
-        parts = split_batch(inputs, size=None, tokens=self._rehearsed, widths=batches.round_width)
+        parts = split_batch(
+            inputs,
+            size=None,
+            tokens=self._rehearsed,
+            widths=batches.round_width,
+            together=self._objective.rows_together,
+        )
         if len(parts) == 1:
             return compute(batches.widen(inputs))
         return sum(checkpoint(compute, part, use_reentrant=False) for part in parts)

@@ -1,23 +1,26 @@
 """Runs a recipe's model on this rank's device, in micro-batches that fit there."""
 
 import contextlib
+import itertools
 import math
 import os
+from collections.abc import Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
 
-from fedtrain.contract import RECIPES
 from fedtrain.contract.passes import Shape
 from fedtrain.distributed import collective
 from fedtrain.log import log
 from fedtrain.participant import gpu_check
 from fedtrain.participant.round import Round
 from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.data.cache import split_record
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.attention import RecordAttention
 from fedtrain.recipes.training.attention_check import choose_attention
-from fedtrain.recipes.training.batches import Batch, Records, pad_records
+from fedtrain.recipes.training.batches import Batch, Record, Records, order_rows
 from fedtrain.recipes.training.lora import skip_input_casts
 from fedtrain.recipes.training.memory import (
     MemoryProbe,
@@ -28,9 +31,7 @@ from fedtrain.recipes.training.memory import (
 from fedtrain.recipes.training.micro_batches import MicroBatches
 from fedtrain.recipes.training.packing import check_packing, find_packing_obstacle, make_up_row
 from fedtrain.recipes.training.recipe import Recipe
-from fedtrain.recipes.training.settings import Tuning
 from fedtrain.recipes.training.sharding import place_model
-from fedtrain.supervisor.task_reader import runs_local_only
 
 
 class ModelRunner:
@@ -46,7 +47,7 @@ class ModelRunner:
 
     def __init__(
         self,
-        recipe: Recipe,
+        recipe: Recipe[Any],
         *,
         bf16: bool = False,
         micro_batch_size: int | None = None,
@@ -65,7 +66,7 @@ class ModelRunner:
         self.is_replicated = not fsdp and self.ranks.world > 1
         with place_model(recipe.model, self.device, sharded=self.is_sharded, bf16=bf16):
             self.wait_for_ranks()  # placing the model reads its files
-            recipe.inspect_model()
+            recipe.objective.inspect_model()
             if packing:
                 check_packing(recipe.model)
         if hasattr(recipe.model, "config"):
@@ -85,10 +86,10 @@ class ModelRunner:
         if self._attention is not None:
             masks = self._attention.replace_masks()
         with self.autocast(), masks:
-            return self.recipe.compute_losses(model, self.move(batch)).sum()
+            return self.recipe.objective.compute_losses(model, self.move(batch)).sum()
 
     def sum_ranks(self, *values: Any) -> list[Any]:
-        """The sum of each number or NumPy array over all ranks; collective."""
+        """The sum of each number over all ranks; collective."""
         return [sum(each) for each in zip(*self.ranks.gather(values), strict=True)]
 
     def wait_for_ranks(self) -> None:
@@ -114,17 +115,32 @@ class ModelRunner:
         return parts + [self._make_filler() for _ in range(len(parts), passes)]
 
     def _make_filler(self) -> Batch:
-        return pad_records([{**self.recipe.make_up(2), "labels": [IGNORED, IGNORED]}])
+        record = self.recipe.objective.make_up(2)
+        labels = [IGNORED] * len(record["input_ids"])
+        return self.recipe.objective.collate([{**record, "labels": labels}])
 
-    def fit_evaluation(self, tuning: Tuning) -> None:
+    def predict(self, records: Sequence[Record]) -> list[list[Any]]:
+        """For each record, `Scorer.predict` of its rows; collective if the model is sharded."""
+        objective, scorer = self.recipe.objective, self.recipe.scorer
+        outputs: list[Any] = []
+        for part in self.split(objective.collate(records), training=False):
+            with self.autocast():
+                outputs += scorer.predict(self.move(part))
+        by_record = [split_record(record) for record in records]
+        order = order_rows([row for rows in by_record for row in rows], objective.rows_together)
+        # The outputs of fillers come last, and have no row.
+        by_row, positions = dict(zip(order, outputs, strict=False)), itertools.count()
+        return [[by_row[next(positions)] for _ in rows] for rows in by_record]
+
+    def fit_evaluation(self, settings: Settings) -> None:
         """Fit the micro-batches to the GPU, unless training has; collective."""
         batches = self.micro_batches
         if batches.needs_fitting and batches.size is None and not batches.is_measured:
-            batches.fit_tokens(self._create_probe(training=False), tuning.max_length)
+            batches.fit_tokens(self._create_probe(training=False), settings.max_length)
             self.log(batches.describe())
 
     def fit_training(
-        self, records: Records, tuning: Tuning, *, has_moments: bool, spare_copies: int = 0
+        self, records: Records, settings: Settings, *, has_moments: bool, spare_copies: int = 0
     ) -> int:
         """Choose how to compute a step, and return the most tokens in a micro-batch; collective.
 
@@ -143,13 +159,13 @@ class ModelRunner:
         # The two moments and DDP's buckets come later, and are each as large as the weights.
         copies = (0 if has_moments else 2) + self.is_replicated + spare_copies
         probe = self._create_probe(training=True, copies=copies)
-        if recipe.optimizes_steps and "packing" in RECIPES[recipe.name].settings:
+        if recipe.optimizes_steps and "packing" in settings.info.settings:
             try:
                 self._choose_packing()
             except torch.OutOfMemoryError as error:
                 shape = make_up_row()["input_ids"].shape
                 raise out_of_memory_error(recipe, (shape[0], shape[1]), self.device) from error
-        self._fit_memory(probe, records, tuning)
+        self._fit_memory(probe, records, settings)
         return batches.tokens
 
     def _choose_packing(self) -> None:
@@ -173,19 +189,23 @@ class ModelRunner:
         for line in ("records are packed", *lines):
             self.log(line)
 
-    def _fit_memory(self, probe: MemoryProbe, records: Records, tuning: Tuning) -> None:
+    def _fit_memory(self, probe: MemoryProbe, records: Records, settings: Settings) -> None:
         """Size the micro-batches, and keep their activations if there is room; collective."""
         recipe, batches = self.recipe, self.micro_batches
-        limit = recipe.limit_length(tuning.max_length)
-        step = min(tuning.batch_size, tuning.count_most_records(len(records)))
+        limit = recipe.limit_length(settings.max_length)
+        step = min(settings.batch_size, settings.count_most_records(len(records)))
         rows = math.ceil(step / self.ranks.world)
+
+        def find_longest() -> int:
+            # With a budget, whether a task fails must not depend on a record.
+            return limit if recipe.context.is_private else batches.find_longest(records)
+
         batches.fit_training(
             probe,
             limit,
             rows=rows,
             pack=self.packing,
-            # With a budget, whether a task fails must not depend on a record.
-            find_longest=lambda: limit if runs_local_only() else batches.find_longest(records),
+            find_longest=find_longest,
         )
         if recipe.optimizes_steps and recipe.may_keep_activations:
             longest = batches.find_longest(records)
@@ -204,7 +224,7 @@ class ModelRunner:
                 torch.autograd.backward(self.sum_losses(recipe.model, batch))
             else:
                 with self.autocast():
-                    recipe.predict(self.move(batch))
+                    recipe.scorer.predict(self.move(batch))
 
         self.wait_for_ranks()  # some may still be reading their records
         return MemoryProbe(

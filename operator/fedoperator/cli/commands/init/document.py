@@ -18,7 +18,7 @@ from fedoperator.api.training import KIND
 from fedoperator.cli.commands.init.tuning import choose_lora_rate, choose_tuning
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
-from fedtrain.contract import splitting
+from fedtrain.contract import RECIPES, splitting
 from fedtrain.contract.splitting import BYTES_PER_TOKEN, Preview, SplitResult
 
 ENCODERS = {
@@ -72,7 +72,8 @@ class Choices:
 
 def choose_model(options: argparse.Namespace, result: SplitResult) -> str:
     given: str | None = options.model
-    return given or (GENERATORS if result.recipe == "SFT" else ENCODERS)[result.is_english]
+    models = GENERATORS if RECIPES[result.recipe].generates else ENCODERS
+    return given or models[result.is_english]
 
 
 def choose_answer_tokens(result: SplitResult) -> int | None:
@@ -99,7 +100,7 @@ def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | 
             length = {"epochs": options.epochs / tuning["rounds"]}
         kept = {k: v for k, v in tuning.get("recipe", {}).items() if k not in ("epochs", "steps")}
         tuning = tuning | {"recipe": length | kept}
-    if result.recipe == "SFT":
+    if RECIPES[result.recipe].generates:
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
     stem = "-".join(re.findall("[a-z][a-z0-9]*", _strip_extensions(options.file.name).lower()))
     is_folder = options.model is not None and os.path.isdir(options.model)
@@ -129,7 +130,7 @@ def _fit_to_model(
         width = _WIDTHS.get(choose_model(options, result))
     recipe: dict[str, Any] = {"maxLength": max_length}
     if options.epsilon is None:  # With shared noise, the aggregator takes the steps.
-        recipe["learningRate"] = choose_lora_rate(width)
+        recipe["learningRate"] = choose_lora_rate(result.recipe, width)
     if answer_tokens:
         recipe |= {"shortenPrompts": True, "maxNewTokens": answer_tokens}
     if options.system_prompt:

@@ -133,13 +133,14 @@ def _split(request: SplitRequest, staging: Path) -> SplitResult:
 
 
 def _check_language_flags(options: argparse.Namespace, result: SplitResult) -> None:
-    if options.system_prompt and (result.recipe != "SFT" or result.is_plain_text):
+    has_prompts = "systemPrompt" in RECIPES[result.recipe].settings and not result.is_plain_text
+    if options.system_prompt and not has_prompts:
         raise UsageError("--system-prompt is only for prompts and conversations; remove it")
 
 
 def _preview(options: argparse.Namespace, result: SplitResult, staging: Path) -> Preview | None:
     """What a language model gets of the records. If that is unknown, `result` gets a note."""
-    if result.recipe != "SFT":
+    if not RECIPES[result.recipe].generates:
         return None
     request = PreviewRequest(
         model=document.choose_model(options, result),

@@ -10,7 +10,7 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
-from fedtrain.contract import RECIPES
+from fedtrain.contract import RECIPES, RecipeInfo
 
 _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""
@@ -29,18 +29,25 @@ def choose_tuning(
         labels: The number of labels, on which no setting depends so far.
         epsilon: The budget with shared noise, or None for a training without privacy.
     """
-    spec = _PLAIN[recipe](records) if epsilon is None else _tune_shared_noise(recipe)
-    if recipe == "SFT":
+    info = RECIPES[recipe]
+    spec = _tune_openly(info, records) if epsilon is None else _tune_shared_noise(info)
+    if "maxTestRecords" in info.settings:
         spec["recipe"]["maxTestRecords"] = max(10, _GENERATED_ANSWERS // len(records))
     return spec | {"evaluation": {"every": spec["rounds"]}}
 
 
-def choose_lora_rate(width: int | None) -> float:
+def choose_lora_rate(recipe: str, width: int | None) -> float:
     """A wider model gets a lower rate in proportion, down to the recipe's own default."""
-    usual = RECIPES["SFT"].choose_learning_rate(lora=True)
+    usual = RECIPES[recipe].choose_learning_rate(lora=True)
     if width is None:
         return usual
     return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * _MEASURED_WIDTH / width, 4)))
+
+
+def _tune_openly(info: RecipeInfo, records: Sequence[int]) -> dict[str, Any]:
+    if "freezeBase" in info.settings:
+        return _tune_head(records)
+    return _tune_tagging(records) if info.has_tags else _tune_generation(records)
 
 
 def _tune_head(records: Sequence[int]) -> dict[str, Any]:
@@ -85,18 +92,11 @@ def _choose_length(records: Sequence[int], *, batch: int, most_steps: int) -> di
     return {"steps": fewest_steps if steps < fewest_steps else most_steps, "batchSize": batch}
 
 
-def _tune_shared_noise(recipe: str) -> dict[str, Any]:
+def _tune_shared_noise(info: RecipeInfo) -> dict[str, Any]:
     """The default rates of shared noise were tuned for 60 rounds."""
     spec: dict[str, Any] = {"rounds": 60, "strategy": {"name": "FedAdam"}}
-    if recipe == "TextClassification":
+    if "freezeBase" in info.settings:
         return spec | {"recipe": {"freezeBase": True}}
-    if recipe == "SFT":
+    if "cachePrefix" in info.settings:
         spec["recipe"] = {"loraLayers": 10, "cachePrefix": True}
     return spec | {"adapters": {"rank": 8}}
-
-
-_PLAIN = {
-    "TextClassification": _tune_head,
-    "TokenClassification": _tune_tagging,
-    "SFT": _tune_generation,
-}

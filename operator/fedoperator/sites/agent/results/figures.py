@@ -50,7 +50,8 @@ def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) ->
         entry = entry.replace(privacy=describe_budget(task.budget))
         if command := RecipeCommand.parse(offer.trainer):
             arguments = command.with_answers(given).arguments
-            entry = entry.replace(recipe=RecipeSettings.select(arguments, task.parameters))
+            settings = RecipeSettings.select(command.name, arguments, task.parameters)
+            entry = entry.replace(recipe=settings)
     if offer.base is not None:
         entry = entry.replace(base=base_cache.subpath(offer.base.digest))
     if given.base_folder is not None:

@@ -11,14 +11,6 @@ from fedtrain.contract import RECIPE_OPTIONS
 
 _MAX_LABELS = 12
 _MAX_LABEL_LENGTH = 60
-_SETTINGS = {
-    "shortenPrompts": "It leaves out the middle of a prompt that is too long.",
-    "maxNewTokens": "It generates answers of up to {} tokens for your test records, to score them.",
-    "maxTestRecords": "It evaluates at most {} of your records.",
-    "cachePrefix": "It computes the system prompt once in a step, which does not affect privacy.",
-    "thinking": "It sets the model's thinking to {} in each prompt.",
-    "headStart": "It also trains between tasks, while it waits for the next global model.",
-}
 _NO_HEAD_START = "That applies only once your agent runs with --resident (site.resident in Helm)."
 
 
@@ -81,11 +73,11 @@ def _describe_task(
         yield "Recipe", f"fedtrain's own script{proviso}; it fine-tunes {what}"
         yield "", f"It {command.info.purpose}."
     given = dict(command.options)
-    for setting, sentence in _SETTINGS.items():
-        if (name := RECIPE_OPTIONS[setting].name) in given:
-            yield "", sentence.format(quote(given[name] or ""))
-    if command.has_head_start and not is_resident:
-        yield "", _NO_HEAD_START
+    for setting, option in command.info.options.items():
+        if option.request and option.name in given:
+            yield "", option.request.format(quote(given[option.name] or ""))
+        if setting == "headStart" and command.has_head_start and not is_resident:
+            yield "", _NO_HEAD_START
     use = "to read" if allow.only_evaluates and command.list_values("--files") else "to train"
     files = f"{quote_all(command.list_values('--files')) or 'none'} {use}"
     if tests := command.list_values("--test-files"):

@@ -1,0 +1,93 @@
+"""In a training that the last release began, each recipe gives its updates and scores exactly.
+
+`run_jobs` takes the randomness out of private steps, in its own processes.
+"""
+
+import json
+import subprocess
+from dataclasses import replace
+
+import pytest
+
+from fedtrain.contract import BASE_ENV, DATA_ENV, ROOT_ENV, SCRATCH_ENV, TASK_ENV, encode_task
+from fedtrain.recipes.token_classification.recipe import TokenClassification
+from tests.support.participant.exchange import TORCHRUN, TRAINER, inherited_environment
+from tests.support.privacy.hospital import BUDGET
+from tests.support.recipes import run_jobs, tagging
+from tests.support.recipes.classifier import LABELS, ClassifierSite
+from tests.support.recipes.sft import Site
+from tests.support.releases import LATEST, unpack_release
+
+pytestmark = [pytest.mark.release, pytest.mark.processes]
+
+BEFORE, ITS_READING = LATEST, 3
+WORDS = {
+    "sft": ("--lora", "--max-new-tokens=3"),
+    "classifier": (),
+    "frozen": ("--freeze-base", "--multi-label"),
+    "tagger": (),
+}
+
+
+def begin_site(name, folder, patch):
+    words = (*WORDS[name], "--one-record-per-patient")
+    if name in ("classifier", "frozen"):
+        (site := ClassifierSite(folder, patch)).begin(*words, labels=LABELS)
+        return site
+    site = Site(folder, patch)
+    if name == "tagger":
+        site.kind, words = TokenClassification, (f"--labels={json.dumps(tagging.LABELS)}", *words)
+        for file in site.base.iterdir():
+            file.unlink()
+        tagging.save_base(site.base)
+        for split in ("train", "test"):
+            tagging.write_notes(site.data / f"{split}.jsonl", tagging.make_notes(7))
+    site.begin(*words)
+    return site
+
+
+def list_tasks(site, attempt):
+    """A round, a round with a budget, and an evaluation."""
+    plain = replace(site.task(1, attempt, steps=4, batchSize=3), unit="Samples")
+    private = replace(
+        site.task(1, attempt + 2, steps=2, batchSize=3), unit="Samples", budget=BUDGET
+    )
+    scores = site.exchange.evaluate()
+    return [plain, private, replace(scores, output=f"{scores.output}{attempt}")]
+
+
+def describe_job(site, task, scratch):
+    env = {BASE_ENV: site.base, DATA_ENV: site.data, ROOT_ENV: site.exchange.root}
+    env |= {SCRATCH_ENV: scratch, TASK_ENV: encode_task(task)}
+    job = {"kind": f"{site.kind.__module__}:{site.kind.__name__}", "words": site.words, "env": env}
+    return job | {"stop": None, "bf16": False, "note": scratch.with_suffix(".json")}
+
+
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_updates_and_scores_are_identical(tmp_path, ranks):
+    sites = {}
+    for name in WORDS:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("fedtrain.contract.history.READING", ITS_READING)
+            sites[name] = begin_site(name, tmp_path / name, patch)
+    for attempt, path in enumerate([unpack_release(BEFORE, tmp_path / "before"), str(TRAINER)], 1):
+        jobs = [
+            describe_job(site, task, tmp_path / f"{name}-{attempt}-{number}")
+            for name, site in sites.items()
+            for number, task in enumerate(list_tasks(site, attempt))
+        ]
+        (file := tmp_path / "jobs.json").write_text(json.dumps(jobs, default=str))
+        options = ["--standalone", "--local-addr=127.0.0.1", f"--nproc-per-node={ranks}"]
+        env = inherited_environment() | {"PYTHONPATH": path, "OMP_NUM_THREADS": "1"}
+        command = [*TORCHRUN, *options, run_jobs.__file__, file]
+        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=900)
+        assert done.returncode == 0, done.stderr[-5000:]
+
+    assert "before" in json.loads((tmp_path / "sft-1-0.json").read_text())["code"]
+    for name, site in sites.items():
+        *rounds, scores = zip(list_tasks(site, 1), list_tasks(site, 2), strict=True)
+        for before, now in rounds:
+            assert site.update(now).any(), name
+            assert site.update(now).tobytes() == site.update(before).tobytes(), name
+        before, now = map(site.exchange.receipt, scores)
+        assert now.metrics == before.metrics != {}, name

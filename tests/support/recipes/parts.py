@@ -1,0 +1,64 @@
+"""Builds a recipe or one of its parts, as a task would."""
+
+import dataclasses
+
+from fedtrain.contract import READING
+from fedtrain.recipes import catalog, legacy
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.file_reader import FileReader
+from fedtrain.recipes.data.record_types import Location
+from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
+from fedtrain.recipes.token_classification.encoder import TagEncoder
+from fedtrain.recipes.token_classification.tags import name_classes
+from fedtrain.recipes.training.context import read_context
+
+
+def read_settings(name, words=(), parameters=None):
+    return catalog.find_reader(name).settings_class.parse(words, parameters or {})
+
+
+def build_recipe(kind, folder, *words, rank=None, bf16=False, **parameters):
+    words = [*words, "--lora"] if rank else words
+    settings = kind.reader_class.settings_class.parse(words, parameters)
+    return kind(folder, settings, read_context(), rank=rank, bf16=bf16)
+
+
+def create_encoder(recipe, options):
+    return recipe.create_encoder(recipe.reader_class(options, recipe.settings))
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Options(DataOptions):
+    """With the `READING` of the training, which chooses the parts below."""
+
+    reading: int = READING
+
+
+def find_parts(name, options):
+    kind, reading = catalog.find_recipe(name), getattr(options, "reading", READING)
+    return kind if reading == READING else legacy.restore_behavior(kind, reading)
+
+
+def a_reader(name, options, **settings):
+    kind = find_parts(name, options).reader_class
+    return kind(options, kind.settings_class.create(**settings))
+
+
+def an_sft_encoder(tokenizer, options, stops=(), separate_answers=False, **settings):
+    reader, kind = a_reader("SFT", options, **settings), find_parts("SFT", options).encoder_class
+    return kind(reader, tokenizer, stops, separate_answers=separate_answers)
+
+
+def a_label_encoder(tokenizer, options, labels, label_map=None, multi_label=False):
+    settings = {"labels": labels, "label_map": label_map or {}, "multi_label": multi_label}
+    return LabeledTextEncoder(a_reader("TextClassification", options, **settings), tokenizer)
+
+
+def a_tag_encoder(tokenizer, options, labels, label_map=None, classes=None):
+    reader = a_reader("TokenClassification", options, labels=labels, label_map=label_map or {})
+    return TagEncoder(reader, tokenizer, classes or list(name_classes(labels).values()))
+
+
+def read_file(folder, name, columns, notes, *, private):
+    options = DataOptions(files=(), private=private, one_record_per_patient=True)
+    return FileReader(options).read(folder / name, columns, Location(name), notes)

@@ -1,0 +1,27 @@
+"""The behavior of earlier versions, with which the trainings that they began continue.
+
+A training keeps the `READING` of its initial model, so that an upgrade changes neither its records
+nor its digests. Each module here subclasses today's parts as one release had them, and builds on
+the release after it. Nothing else imports this package, except `training.script` for such a
+training; a contract in pyproject.toml checks that.
+
+To change how today's recipes read, order, batch or answer records, raise `READING` once for the
+next release, and keep the present behavior in a new module here.
+"""
+
+from typing import Any
+
+from fedtrain.recipes.legacy import v0_3, v0_4, v0_5
+from fedtrain.recipes.training.recipe import Recipe
+
+_RELEASES = {3: v0_5, 2: v0_4, 1: v0_3}
+"""By their `READING`, the newest first."""
+
+
+def restore_behavior(kind: type[Recipe[Any]], reading: int) -> type[Recipe[Any]]:
+    """A subclass of the recipe with the parts of the release that wrote `reading`."""
+    recipe, parts = kind.reader_class.settings_class.recipe, dict[str, Any]()
+    for number, release in _RELEASES.items():
+        if reading <= number:
+            parts |= release.COMMON_PARTS | release.PARTS.get(recipe, {})
+    return type(kind.__name__, (kind,), parts)

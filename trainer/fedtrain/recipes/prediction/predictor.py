@@ -1,0 +1,25 @@
+"""Predicts with a recipe's own encoder and scorer, and scores the records that allow it."""
+
+from collections.abc import Iterator, Sequence
+
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.recipes.training.scorer import Case, Totals
+
+
+class Predictor:
+    def __init__(self, runner: ModelRunner, options: DataOptions) -> None:
+        recipe = runner.recipe
+        self._runner, self.scorer = runner, recipe.scorer
+        self.encoder = recipe.create_encoder(recipe.reader_class(options, recipe.settings))
+        self.totals = Totals()
+
+    def predict(self, cases: Sequence[Case]) -> Iterator[Sequence[object]]:
+        """Yield the values of the scorer's `columns` for each case."""
+        return self.scorer.predict_cases(self._runner, cases, self.totals)
+
+    def compute_scores(self) -> dict[str, float]:
+        """The metrics of the cases so far that had a true result."""
+        metrics = self.scorer.summarize(self.totals, self.totals["scored"])
+        scores = metrics["counts"].compute_scores() if "counts" in metrics else {}
+        return scores | {name: one for name, one in metrics.items() if isinstance(one, float)}

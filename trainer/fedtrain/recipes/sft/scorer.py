@@ -1,0 +1,201 @@
+"""Chooses SFT's test records, scores their tokens, and generates and scores their answers."""
+
+import functools
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+from blake3 import blake3
+from torch.utils.data import Subset
+
+from fedtrain.contract import TOOL_CALL_METRIC
+from fedtrain.errors import ContractError
+from fedtrain.participant.sample_answers import Sample, SampleAnswers
+from fedtrain.recipes.data.counts import NOTABLE_SHARE
+from fedtrain.recipes.data.remedies import mark_warning
+from fedtrain.recipes.sft.calls import count_right
+from fedtrain.recipes.sft.generation import Generator
+from fedtrain.recipes.sft.objective import sum_by_row
+from fedtrain.recipes.sft.questions import Question, has_question, is_cut, read_calls, read_question
+from fedtrain.recipes.sft.replies import ReplyDecoder
+from fedtrain.recipes.sft.template import ChatTemplate, Frame
+from fedtrain.recipes.sft.text_scores import SUMS, build_counts, count_answer
+from fedtrain.recipes.training.batches import Batch, Record, Records
+from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.recipes.training.scorer import Case, Scorer, Totals
+
+if TYPE_CHECKING:
+    from fedtrain.recipes.sft.recipe import SFT
+
+_SAMPLES = 20
+_CPU_TOKENS = 4096
+"""A pass of decoding computes one token a row, so it takes more rows than one of training."""
+
+
+class AnswerScorer(Scorer):
+    """`loss` is the mean over all learned tokens. `accuracy` is the share of records in which every
+    learned token is the most likely one, so that greedy decoding gives the answer and stops. A
+    record that was cut is never right, because its end is not tested. `TOOL_CALL_METRIC` is the
+    same share of tool calls."""
+
+    recipe: "SFT"
+    replies_class = ReplyDecoder
+
+    def __init__(self, recipe: "SFT") -> None:
+        super().__init__(recipe)
+        self._limit = recipe.settings.max_new_tokens
+        self._samples: list[Sample] = []  # the first few answers, for the owner of the data
+        self._warnings: list[str] = []
+
+    def select_tests(self, records: Any) -> Records:
+        """At most `maxTestRecords`, whatever their order in the files. All metrics cover the same
+        records, so an evaluation that generates leaves out those without a question."""
+        chosen: Sequence[int] = range(len(records))
+        if self._limit is not None and chosen:
+            chosen = [at for at in chosen if has_question(records[at])]
+            if not chosen:
+                problem = "the test records are plain texts, which have no answer to generate"
+                raise ContractError("NoEvaluate", f"{problem}; remove recipe.maxNewTokens")
+        most = self.recipe.settings.max_test_records
+        if most is not None and most < len(chosen):
+            chosen = sorted(sorted(chosen, key=lambda at: _hash_record(records[at]))[:most])
+        return Subset(records, chosen)
+
+    @torch.no_grad()
+    def predict(self, batch: Batch) -> Sequence[Any]:
+        """For each row, the sum of the losses, the number of learned tokens, and the positions
+        of the wrong ones among those."""
+        losses, wrong = self.recipe.objective.score_test(batch)
+        counts = self.recipe.objective.count_targets(batch)
+        sums, lengths = sum_by_row(losses.double(), counts).tolist(), counts.tolist()
+        positions = [row.nonzero()[:, 0].tolist() for row in torch.split(wrong.cpu(), lengths)]
+        return list(zip(sums, lengths, positions, strict=True))
+
+    def count(self, totals: Totals, record: Record, outputs: Sequence[Any]) -> None:
+        losses, lengths, wrong = zip(*outputs, strict=True)
+        learned, calls = sum(lengths), read_calls(record)
+        totals["loss"] += float(np.sum(losses))
+        totals["tokens"] += learned
+        totals["right records"] += learned > 0 and not any(wrong) and not is_cut(record)
+        totals["calls"] += len(calls)
+        totals["right calls"] += count_right(calls, wrong)
+
+    def count_records(self, runner: ModelRunner, records: Sequence[Record]) -> Totals:
+        totals = super().count_records(runner, records)
+        if self._limit is not None:
+            questions = [read_question(record) for record in records]
+            answers = self._generate(runner, [question.prompt for question in questions])
+            for question, ids in zip(questions, answers, strict=True):
+                self._count_answer(totals, question, ids)
+        return totals
+
+    def summarize(self, totals: Totals, samples: int) -> dict[str, Any]:
+        metrics: dict[str, Any] = {}
+        if self._limit is None:
+            # If no pass has worked, torch gives NaN where Python would raise.
+            loss = torch.tensor(totals["loss"], dtype=torch.float64) / totals["tokens"]
+            metrics |= {"loss": loss.item(), "perplexity": loss.exp().item()}
+            metrics["accuracy"] = totals["right records"] / samples
+        else:
+            metrics["counts"] = build_counts(
+                (np.zeros(SUMS) + totals["overlaps"]).tolist(),
+                records=samples,
+                correct=totals["right records"],
+                tokens=totals["tokens"],
+                loss=float(totals["loss"]),
+            )
+            metrics["answers"], self._samples = SampleAnswers(self._samples), []
+            if totals["empty answers"] > NOTABLE_SHARE * samples:
+                self._warnings = [_describe_empty(totals["empty answers"], samples)]
+        if totals["calls"]:
+            metrics[TOOL_CALL_METRIC] = totals["right calls"] / totals["calls"]
+        return metrics
+
+    def take_warnings(self) -> list[str]:
+        warnings, self._warnings = self._warnings, []
+        return warnings
+
+    def predict_cases(
+        self, runner: ModelRunner, cases: Sequence[Case], totals: Totals
+    ) -> Iterator[Sequence[object]]:
+        """A prompt that is both asked and tested is answered only once."""
+        assert self._limit is not None, "predict always has a limit"
+        asked = [tuple(read_question(case.asked.to_record()).prompt) for case in cases]
+        tested = [case.tested.to_record() for case in cases if case.tested]
+        tested = [record for record in tested if has_question(record)]
+        questions = [read_question(record) for record in tested]
+        prompts = list(dict.fromkeys([*asked, *(tuple(one.prompt) for one in questions)]))
+        answers = dict(zip(prompts, self._generate(runner, prompts), strict=True))
+        outputs = runner.predict(tested)
+        for record, question, own in zip(tested, questions, outputs, strict=True):
+            self.count(totals, record, own)
+            self._count_answer(totals, question, answers[tuple(question.prompt)])
+        totals["scored"] += len(tested)
+        for prompt in asked:
+            text = self._replies.decode(answers[prompt])
+            totals["cut predictions"] += len(answers[prompt]) >= self._limit
+            totals["empty predictions"] += not text
+            yield [text]
+
+    def describe_predictions(self, totals: Totals, predicted: int) -> Iterator[str]:
+        if cut := totals["cut predictions"]:
+            answers = "1 answer" if cut == 1 else f"{cut:,} answers"
+            yield f"{answers} may be cut short; raise --max-new-tokens"
+        if totals["empty predictions"]:
+            yield mark_warning(_describe_empty(totals["empty predictions"], predicted))
+
+    def find_first_token(self) -> int | None:
+        """The BOS token, if each answer of an encoder-decoder model begins with it, as BART's."""
+        tokenizer = self.recipe.tokenizer
+        bos: int | None = tokenizer.bos_token_id
+        if self.recipe.has_encoder and tokenizer(text_target="")["input_ids"][:1] == [bos]:
+            return bos
+        return None
+
+    def _generate(self, runner: ModelRunner, prompts: Sequence[Sequence[int]]) -> list[list[int]]:
+        """The tokens of each prompt's answer; collective if the model is sharded."""
+        limits = runner.micro_batches
+        tokens = _CPU_TOKENS if runner.device.type == "cpu" else limits.tokens
+        with runner.autocast():
+            return self._generator.generate(prompts, tokens=tokens, size=limits.size)
+
+    def _count_answer(self, totals: Totals, question: Question, ids: Sequence[int]) -> None:
+        tokenizer, answer = self.recipe.tokenizer, self._replies.decode(ids)
+        expected = self._frame.find_reply(question.expected, is_generated=False)
+        expected = expected.removesuffix(tokenizer.eos_token).strip()
+        if len(self._samples) < _SAMPLES:
+            self._samples.append(Sample(tokenizer.decode(question.prompt), expected, answer))
+        totals["overlaps"] += np.array(count_answer(answer, expected), np.float64)
+        totals["empty answers"] += not answer
+
+    @functools.cached_property
+    def _generator(self) -> Generator:
+        assert self._limit is not None, "only then is anything generated"
+        return Generator(
+            self.recipe.model,
+            self._limit,
+            stops_early=not self.recipe.context.is_private,
+            first_token=self.find_first_token(),
+        )
+
+    @functools.cached_property
+    def _frame(self) -> Frame:
+        if self.recipe.has_encoder:
+            return Frame(cue="")
+        return ChatTemplate(self.recipe.tokenizer).frame
+
+    @functools.cached_property
+    def _replies(self) -> ReplyDecoder:
+        return self.replies_class(self.recipe.tokenizer, self._frame)
+
+
+def _hash_record(record: Record) -> bytes:
+    return blake3(np.array([*record["input_ids"], *record["labels"]], "<i4").tobytes()).digest(8)
+
+
+def _describe_empty(count: int, total: int) -> str:
+    return (
+        f"{count} of {total} generated answers are empty, because the model stops at once or does "
+        "not finish its thought; train for longer, or allow longer answers"
+    )

@@ -1,0 +1,17 @@
+"""The settings of SFT."""
+
+from dataclasses import dataclass
+
+from fedtrain.recipes.settings import Settings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SFTSettings(Settings):
+    recipe = "SFT"
+
+    system_prompt: str | None
+    thinking: str | None
+    shorten_prompts: bool
+    max_new_tokens: int | None
+    max_test_records: int | None
+    cache_prefix: bool

@@ -1,0 +1,85 @@
+"""Reads a record in any format as a text with entities."""
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.columns import Columns, Shape
+from fedtrain.recipes.data.formats import Layout
+from fedtrain.recipes.data.labels import ExactLabels, Labels
+from fedtrain.recipes.data.lists import read_words
+from fedtrain.recipes.data.reader import Content, Reader, Values
+from fedtrain.recipes.data.record_types import Location, Record
+from fedtrain.recipes.token_classification import spans, tags
+from fedtrain.recipes.token_classification.conll import ConllReader
+from fedtrain.recipes.token_classification.entities import TaggedText
+from fedtrain.recipes.token_classification.settings import TaggerSettings
+from fedtrain.recipes.token_classification.span_exports import (
+    SPAN_COLUMNS,
+    TAG_COLUMNS,
+    SpanExports,
+)
+
+
+class TagReader(Reader[TaggerSettings, TaggedText]):
+    settings_class = TaggerSettings
+    shapes: Sequence[Shape] = (
+        *((("tokens", name), ()) for name in TAG_COLUMNS),
+        *((("text", name), ()) for name in SPAN_COLUMNS),
+    )
+    truth_roles = (*TAG_COLUMNS, *SPAN_COLUMNS)
+    layouts = tuple(Layout)
+    unread_formats = "brat, and Argilla's spans unless columns.spans is QUESTION.responses"
+    labels_class: type[ExactLabels] = Labels
+    exports_class = SpanExports
+    conll_class = ConllReader
+
+    def __init__(self, options: DataOptions, settings: TaggerSettings) -> None:
+        super().__init__(options, settings)
+        self.label_names = settings.label_names
+        self.kinds = tags.Kinds(self.label_names, settings.label_map, self.labels_class)
+        self._exports = self.exports_class(options)
+        self._conll = self.conll_class(self.files, self.kinds.is_tag)
+
+    def read_file(
+        self, path: Path, columns: Columns, location: Location, notes: list[str]
+    ) -> Iterator[Record]:
+        sentences = self._conll.open(path, columns, location, notes)
+        return sentences or super().read_file(path, columns, location, notes)
+
+    def has_sentences(self, path: Path) -> bool:
+        return self._conll.lacks_person_column(path, Columns(self.options.columns, self.shapes))
+
+    def flatten(self, record: dict[str, object]) -> dict[str, object]:
+        return self._exports.flatten(record)
+
+    def find_label(self, word: str) -> int | None:
+        return self.kinds.find_kind(word)
+
+    def read(self, values: Values, columns: Columns, unread: Sequence[str] = ()) -> TaggedText:
+        """Raises UnusableRecord, such as LeftOut, or UnknownLabel with the name of a new kind."""
+        first, others = ("tokens", TAG_COLUMNS) if "tokens" in values else ("text", SPAN_COLUMNS)
+        second = next(role for role in others if role in values)
+        names = f"column {columns.name(first)}", f"column {columns.name(second)}"
+        if first == "text":
+            return self.read_spans(values[first], values[second], names)
+        tokens, marks = read_words(values[first], names[0]), read_words(values[second], names[1])
+        return tags.join_tokens(tokens, marks, self.kinds, names, self.choose_joining(tokens))
+
+    def read_spans(self, text: object, value: object, names: tuple[str, str]) -> TaggedText:
+        return spans.read_spans(text, value, self.kinds, names, spans.find_quote)
+
+    def choose_joining(self, tokens: Sequence[object]) -> tags.Joining:
+        return tags.choose_joining([one.strip() for one in tokens if isinstance(one, str)])
+
+    def write(self, example: TaggedText, values: Values) -> Content:
+        text, names = example.text, self.label_names
+        written = [
+            {"start": start, "end": end, "label": names[kind], "text": text[start:end]}
+            for start, end, kind in example.entities
+        ]
+        labels = sorted({names[entity.kind] for entity in example.entities})
+        return Content(text, {"text": text, "spans": written}, labels)
+
+
+READER = TagReader

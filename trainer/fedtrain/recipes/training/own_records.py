@@ -1,0 +1,106 @@
+"""A participant's records, which are read on first use, and the warnings for their owner."""
+
+import os
+from pathlib import Path
+from typing import Any
+
+import fedtrain
+from fedtrain.contract import SCRATCH_ENV, Stage, training_folder
+from fedtrain.distributed.collective import get_rank
+from fedtrain.log import log
+from fedtrain.recipes.data import DataOptions, Encoder, Split, prepare_splits
+from fedtrain.recipes.data.cache import remove_shared_caches
+from fedtrain.recipes.data.remedies import mark_warning
+from fedtrain.recipes.training.batches import Records
+from fedtrain.recipes.training.preview import show_records
+from fedtrain.recipes.training.private_data import log_locally, prepare_openly, prepare_privately
+from fedtrain.recipes.training.recipe import Recipe
+from fedtrain.supervisor.progress import tracker
+
+_Splits = tuple[Split | None, Split | None]
+
+
+class OwnRecords:
+    """Nothing is read before it is needed, because the task for the initial model has no data.
+
+    Args:
+        temporary: The folder for the tokens if there is no scratch volume.
+    """
+
+    def __init__(self, recipe: Recipe[Any], temporary: Path) -> None:
+        self._recipe, self._context, self._temporary = recipe, recipe.context, temporary
+        self._splits: dict[bool, _Splits] = {}
+        self._prepared: dict[Split, Records] = {}
+        self._warnings: set[str] = set()
+
+    def read_training(self) -> Split:
+        training, _ = self._read_once(training=True)
+        assert training is not None, "there are files to train on"
+        return training
+
+    def read_tests(self) -> Split | None:
+        # An evaluator has test files only.
+        _, tests = self._read_once(training=not self._recipe.settings.test_files)
+        return tests
+
+    def prepare(self, split: Split) -> Records:
+        """What the model gets of a split."""
+        if split not in self._prepared:
+            with tracker.interrupt(Stage.READING):
+                self._prepared[split] = self._recipe.prepare_records(split.records)
+        return self._prepared[split]
+
+    def create_encoder(self, *, training: bool) -> Encoder[Any, Any]:
+        recipe, context = self._recipe, self._context
+        options = DataOptions.from_settings(
+            recipe.settings,
+            files=tuple(recipe.settings.files) if training else (),
+            max_length=recipe.limit_length(recipe.settings.max_length),
+            vocabulary_size=recipe.count_vocabulary() if context.is_private else None,
+            private=context.is_private,
+            for_owner=context.is_private or context.is_trial,
+        )
+        return recipe.create_encoder(recipe.reader_class(options, recipe.settings))
+
+    def warn(self, line: str) -> None:
+        """Put a warning beside the report on the data, and without a budget into the log as well.
+
+        Each warning is given only once.
+        """
+        if line in self._warnings:
+            return
+        self._warnings.add(line)
+        context = self._context
+        if get_rank() == 0 and not context.has_budget and not context.is_trial:
+            log(mark_warning(line))
+        if context.task is not None:
+            log_locally(context.task, f"round {context.task.round}: ", mark_warning(line))
+
+    def _read_once(self, *, training: bool) -> _Splits:
+        if training in self._splits:
+            return self._splits[training]
+        encoder, cache = self.create_encoder(training=training), self._open_cache()
+        with tracker.interrupt(Stage.READING):
+            splits = self._splits[training] = self._tokenize(encoder, cache)
+        shown, name = (splits[0], "training") if training else (splits[1], "test")
+        if get_rank() == 0 and shown is not None:
+            file = cache / f"{name}-records.txt"  # beside the tokens, so it is deleted with them
+            show_records(encoder, shown.records, file)
+            if not cache.is_relative_to(self._temporary) and not self._context.is_trial:
+                log(f"a few records as the model sees them are in {file}")
+        return splits
+
+    def _tokenize(self, encoder: Encoder[Any, Any], cache: Path) -> _Splits:
+        task, folder = self._context.task, fedtrain.data_dir()
+        if task is None:
+            return prepare_splits(folder, encoder.options, encoder, cache)
+        prepare = prepare_privately if self._context.has_budget else prepare_openly
+        return prepare(task, folder, encoder.options, encoder, cache)
+
+    def _open_cache(self) -> Path:
+        """The folder for the tokens, which is beside the training's checkpoints if it has any."""
+        task, scratch = self._context.task, os.environ.get(SCRATCH_ENV)
+        if task is None or not scratch:
+            return self._temporary / "tokens"
+        remove_shared_caches(Path(scratch))
+        return Path(scratch, training_folder(task.training, task.uid), task.participant, "tokens")

@@ -1,0 +1,110 @@
+"""How a recipe scores test records, and what `fedtrain predict` writes for a record."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from fedtrain.recipes.data import Encoded
+from fedtrain.recipes.training.batches import Batch, Record, Records
+
+if TYPE_CHECKING:
+    from fedtrain.recipes.training.recipe import Recipe
+    from fedtrain.recipes.training.runner import ModelRunner
+
+
+_LABEL_COUNTS = ("true_positives", "false_positives", "false_negatives")
+
+
+class Totals(dict[Hashable, Any]):
+    """Named numbers or arrays that add up over records and ranks. Each begins at 0."""
+
+    def __missing__(self, name: Hashable) -> int:
+        return 0
+
+    def __add__(self, other: "Totals") -> "Totals":
+        return Totals({name: self[name] + other[name] for name in self | other})
+
+    def count_labels(
+        self, *, found: Iterable[int], invented: Iterable[int], missed: Iterable[int]
+    ) -> None:
+        """Count a record's true positives, false ones and misses, each by its label's position."""
+        for name, labels in zip(_LABEL_COUNTS, (found, invented, missed), strict=True):
+            for label in labels:
+                self[name, label] += 1
+
+    def list_label_counts(self, labels: int) -> dict[str, Any]:
+        """The results of `count_labels`, as arguments of `LabelCounts`."""
+        return {name: [self[name, label] for label in range(labels)] for name in _LABEL_COUNTS}
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A usable record of a file to predict for.
+
+    Attributes:
+        asked: What the model reads.
+        tested: The record as a test file would give it, if it has a true result.
+    """
+
+    values: Mapping[str, object]
+    asked: Encoded
+    tested: Encoded | None
+
+
+class Scorer(ABC):
+    columns: Sequence[str] = ("prediction",)
+    """The columns that `fedtrain predict` adds, besides the reason."""
+
+    def __init__(self, recipe: "Recipe[Any]") -> None:
+        self.recipe = recipe
+
+    @abstractmethod
+    def predict(self, batch: Batch) -> Sequence[Any]:
+        """For each row of `batch`, whatever `count` needs to know of the model's output."""
+
+    @abstractmethod
+    def count(self, totals: Totals, record: Record, outputs: Sequence[Any]) -> None:
+        """Add a record to `totals`, given the result of `predict` for each of its rows."""
+
+    @abstractmethod
+    def summarize(self, totals: Totals, samples: int) -> dict[str, Any]:
+        """The metrics of `samples` records, as an `evaluate` function returns them."""
+
+    def describe(self, case: Case, record: Record, outputs: Sequence[Any]) -> Sequence[object]:
+        """A record's values for `columns`. Only a scorer with its own `predict_cases` lacks it."""
+        raise NotImplementedError
+
+    def select_tests(self, records: Records) -> Records:
+        """The test records that an evaluation measures."""
+        return records
+
+    def count_records(self, runner: "ModelRunner", records: Sequence[Record]) -> Totals:
+        """The totals of some of this rank's records; collective if the model is sharded."""
+        totals = Totals()
+        for record, outputs in zip(records, runner.predict(records), strict=True):
+            self.count(totals, record, outputs)
+        return totals
+
+    def take_warnings(self) -> list[str]:
+        """What the owner of the data should know about the evaluation that was summarized last."""
+        return []
+
+    def predict_cases(
+        self, runner: "ModelRunner", cases: Sequence[Case], totals: Totals
+    ) -> Iterator[Sequence[object]]:
+        """Yield the values for each case, and add the tested ones to `totals` and its `scored`."""
+        records = self.prepare_cases([case.asked.to_record() for case in cases])
+        for case, record, outputs in zip(cases, records, runner.predict(records), strict=True):
+            if case.tested:
+                self.count(totals, record, outputs)
+                totals["scored"] += 1
+            yield self.describe(case, record, outputs)
+
+    def prepare_cases(self, records: Sequence[Record]) -> Sequence[Record]:
+        """Like `Recipe.prepare_records`, for records that are used only once."""
+        return records
+
+    def describe_predictions(self, totals: Totals, predicted: int) -> Iterator[str]:
+        """Lines for the log about the `predicted` cases, whose `totals` these are."""
+        return iter(())

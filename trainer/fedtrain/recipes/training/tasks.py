@@ -1,0 +1,106 @@
+"""Trains a round and evaluates a model, either without a privacy budget or with one."""
+
+from abc import ABC, abstractmethod
+from dataclasses import replace
+from typing import Any
+
+import fedtrain
+from fedtrain.errors import ContractError, DataError
+from fedtrain.participant.round import Round
+from fedtrain.recipes.data import Split
+from fedtrain.recipes.training.evaluation import measure, measure_privately
+from fedtrain.recipes.training.ordinary import OrdinaryLoop
+from fedtrain.recipes.training.own_records import OwnRecords
+from fedtrain.recipes.training.privacy_unit import check_unit
+from fedtrain.recipes.training.private import PrivateLoop
+from fedtrain.recipes.training.private_data import publish_files
+from fedtrain.recipes.training.runner import ModelRunner
+
+
+class Tasks(ABC):
+    """All methods are collective."""
+
+    loop: OrdinaryLoop | PrivateLoop
+
+    def __init__(self, runner: ModelRunner, records: OwnRecords) -> None:
+        self._runner, self._recipe, self._records = runner, runner.recipe, records
+
+    def train(self, rnd: Round) -> None:
+        recipe, context = self._recipe, self._recipe.context
+        if recipe.settings.evaluate_only or not recipe.settings.files:
+            message = "the command allows only an evaluation; to train, set recipe.data.files"
+            raise ContractError("BadRecipe", f"{message}, and spec.rounds to 1 or more")
+        split = self._begin_round(rnd)
+        # A resident pod outlives a change of spec.rounds, so each round brings its own values.
+        settings = recipe.settings.with_parameters(rnd.parameters)
+        if context.task is not None and context.is_local_only:
+            settings = replace(settings, rounds=context.task.round)  # Alone may have fewer rounds.
+        if warning := recipe.order.find_warning(rnd, settings, len(split.records), context):
+            self._records.warn(warning)
+        publish_files(split)
+        self.loop.train_round(rnd, self._records.prepare(split), settings)
+
+    def evaluate(self, _: Any) -> dict[str, Any]:
+        tests = self._records.read_tests()
+        if tests is None:
+            message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
+            raise ContractError("NoEvaluate", message)
+        metrics = self._measure(tests)
+        for line in self._recipe.scorer.take_warnings():
+            self._records.warn(line)
+        return metrics
+
+    @abstractmethod
+    def _begin_round(self, rnd: Round) -> Split:
+        """Check that the round can be trained, and return its records."""
+
+    @abstractmethod
+    def _measure(self, tests: Split) -> dict[str, Any]: ...
+
+
+class OrdinaryTasks(Tasks):
+    def __init__(self, runner: ModelRunner, records: OwnRecords) -> None:
+        super().__init__(runner, records)
+        head_start = runner.recipe.settings.head_start
+        self.loop = OrdinaryLoop(runner, head_start=head_start, warn=records.warn)
+
+    def _begin_round(self, rnd: Round) -> Split:
+        split = self._records.read_training()
+        if not split.records:
+            raise DataError("NoSamples", "recipe.data.files have no usable record to train on")
+        return split
+
+    def _measure(self, tests: Split) -> dict[str, Any]:
+        if not tests.records:
+            message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
+            raise ContractError("NoEvaluate", f"{message} (a text file is only one record)")
+        records = self._recipe.scorer.select_tests(self._records.prepare(tests))
+        self._runner.fit_evaluation(self._recipe.settings)
+        return measure(self._runner, records)
+
+
+class PrivateTasks(Tasks):
+    """No record decides whether one of these fails, and neither does the lack of any."""
+
+    loop: PrivateLoop
+
+    def __init__(self, runner: ModelRunner, records: OwnRecords) -> None:
+        super().__init__(runner, records)
+        assert runner.recipe.context.task is not None, "only a task has a budget"
+        self._task = runner.recipe.context.task
+        self.loop = PrivateLoop(runner, self._task)
+
+    def _begin_round(self, rnd: Round) -> Split:
+        settings = self._recipe.settings
+        self.loop.passes.rehearse(settings)
+        split = self._records.read_training()
+        if settings.info.has_tags:
+            reader = self._records.create_encoder(training=True).reader
+            check_unit(self._task, fedtrain.data_dir(), reader)
+        self.loop.failures.begin(split, f"round {rnd.number}")
+        return split
+
+    def _measure(self, tests: Split) -> dict[str, Any]:
+        self.loop.failures.begin(tests, "evaluation")
+        records = self._recipe.scorer.select_tests(self._records.prepare(tests))
+        return measure_privately(self._runner, records, self.loop.failures)
