@@ -6611,12 +6611,12 @@ spec:
                     minItems: 2
                     type: array
                     x-kubernetes-list-type: set
-                    description: 'The roster''s two or three key holders. With key holders, updates
-                      are sealed (secure aggregation): the coordinator sees only the sum of a round''s
-                      updates. Two are recommended: both must open the sum, so one honest holder protects
-                      the updates, and a round waits for both. Of three, any two open the sum, so
-                      one may be absent, but a dishonest coordinator with one holder''s key can read
-                      a single update. Default: updates are not sealed.'
+                    description: 'The roster''s two or three key holders. They turn on secure aggregation:
+                      the coordinator sees only the sum of a round''s updates. Two are recommended:
+                      both must open the sum, so one honest holder protects the updates, and a round
+                      waits for both. Of three, any two open the sum, so one may be absent, but a
+                      dishonest coordinator with one holder''s key can read a single update. Default:
+                      no secure aggregation.'
                 type: object
                 x-kubernetes-validations:
                 - message: is empty; add a budget, a roster, or both
@@ -7142,7 +7142,7 @@ spec:
                       A site that has the previous model downloads only this patch, and rebuilds the
                       new model bit for bit. What the encoding leaves out is added to the next round's
                       change. If left out, sites download the whole model in fp32. Works with privacy
-                      budgets and sealed updates, but not with SCAFFOLD or the adapter aggregation
+                      budgets and secure aggregation, but not with SCAFFOLD or the adapter aggregation
                       Product.
                 type: object
                 x-kubernetes-validations:
@@ -8459,10 +8459,10 @@ spec:
                 maximum: 10000
                 minimum: 1
                 type: integer
-                description: With sealed updates, the last round that may be abandoned without blocking
-                  the training. A key holder's refusal blocks it if the reason is SetChanged or there
-                  is a privacy budget. After restoring a backup, set this to the last round that was
-                  opened before the restore.
+                description: With secure aggregation, the last round that may be abandoned without
+                  blocking the training. A key holder's refusal blocks it if the reason is SetChanged
+                  or there is a privacy budget. After restoring a backup, set this to the last round
+                  that was opened before the restore.
               suspend:
                 default: false
                 description: 'Set to true to pause the training: running pods stop immediately, and
@@ -9244,7 +9244,8 @@ spec:
                         loss:
                           type: number
                           description: Mean training loss of the last ten steps. The coordinator gets
-                            none for sealed updates, or from a site whose owner has not allowed it.
+                            none with secure aggregation, or from a site whose owner has not allowed
+                            it.
                         speed:
                           type: number
                           description: Tokens, records or steps per second, as `unit` says.
@@ -9282,7 +9283,7 @@ spec:
                 maxItems: 100
                 type: array
                 description: Numbers of the rounds that made no model, because key holders could not
-                  open their sealed updates. Abandoned rounds count towards spec.rounds.
+                  open the sum of their masked updates. Abandoned rounds count towards spec.rounds.
                 x-kubernetes-list-type: atomic
               lostUpdates:
                 type: integer
@@ -9326,12 +9327,12 @@ spec:
                     type: string
                     description: Human-readable explanation of `caveat`.
                   exposure:
-                    description: Facts that weaken sealing or epsilon. A site has only the coordinator's
-                      word for them.
+                    description: Facts that weaken secure aggregation or epsilon. A site has only
+                      the coordinator's word for them.
                     properties:
                       hosted:
-                        description: 'With sealed updates and sites: the number of participants without
-                          a site, whose keys and noise the coordinator can read.'
+                        description: 'With secure aggregation and sites: the number of participants
+                          without a site, whose keys and noise the coordinator can read.'
                         maximum: 1000
                         minimum: 0
                         type: integer
@@ -10609,8 +10610,8 @@ spec:
                 description: When the quorum had reported, which starts the deadline of participants
                   not yet running.
               quorum:
-                description: The values of spec.quorum in all training tasks of a round with sealed
-                  updates. They stay the same if you edit spec.quorum, because key holders refuse
+                description: The values of spec.quorum in all training tasks of a round with secure
+                  aggregation. They stay the same if you edit spec.quorum, because key holders refuse
                   updates whose tasks differ.
                 properties:
                   minimum:
@@ -11120,7 +11121,7 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               gathering:
-                description: The task that adds up the sealed updates in `candidates`.
+                description: The task that adds up the masked updates in `candidates`.
                 properties:
                   name:
                     description: Name of the participant that does the task; empty for the preparation
@@ -11230,10 +11231,10 @@ spec:
                     description: True if the participant also published the counts behind its metrics.
                 type: object
               openings:
-                description: The tasks of the key holders, which together open the sum of the sealed
+                description: The tasks of the key holders, which together open the sum of the masked
                   updates.
                 items:
-                  description: A key holder's task, which helps to open the sum of a round's sealed
+                  description: A key holder's task, which helps to open the sum of a round's masked
                     updates.
                   properties:
                     name:
@@ -11526,16 +11527,16 @@ spec:
                     type: object
                   meanNorm:
                     type: number
-                    description: Norm of the opened mean of sealed updates. The norms of single sealed
-                      updates are unknown.
+                    description: With secure aggregation, the norm of the mean update. Single updates'
+                      norms are unknown.
                   normBound:
                     type: number
-                    description: The strategy.normBound to which participants clipped their sealed
-                      updates.
+                    description: The strategy.normBound to which participants clipped their updates
+                      before masking them.
                   roundingError:
                     type: number
                     description: Expected norm of the error that rounding to integers adds to the
-                      mean of sealed updates. It grows with normBound and with the size of the model.
+                      mean of masked updates. It grows with normBound and with the size of the model.
                   exchangeFree:
                     type: integer
                     description: Free bytes on the exchange volume, which holds the models and updates.

@@ -159,7 +159,7 @@ spec:
                       leaves once and without noise; a script can read the site''s data for it, but
                       a recipe cannot. Train: train the global model on the site''s data. Evaluate:
                       measure it on that data. Personalize: train and measure a model that never leaves
-                      the site. Open: as a key holder, open the sum of a round''s sealed updates.
+                      the site. Open: as a key holder, open the sum of a round''s masked updates.
                       Alone: repeat all rounds on the site''s data only, as a baseline, and send just
                       the metrics. Neither Train nor Personalize covers Alone, so it needs its own
                       consent. With a privacy budget, the results of Personalize and Alone stay at
@@ -813,8 +813,8 @@ spec:
               liveLoss:
                 type: boolean
                 description: Whether the coordinator may watch the training loss during a round. The
-                  loss still stays at the site with a privacy budget, with sealed updates, and if
-                  `leaves` does not list `loss`. By default, the coordinator sees only steps, speed,
+                  loss still stays at the site with a privacy budget, with secure aggregation, and
+                  if `leaves` does not list `loss`. By default, the coordinator sees only steps, speed,
                   GPU memory and times.
               shown:
                 description: What the request said besides its terms when the owner answered, which
@@ -1007,7 +1007,7 @@ spec:
                           for it, but a recipe cannot. Train: train the global model on the site''s
                           data. Evaluate: measure it on that data. Personalize: train and measure
                           a model that never leaves the site. Open: as a key holder, open the sum
-                          of a round''s sealed updates. Alone: repeat all rounds on the site''s data
+                          of a round''s masked updates. Alone: repeat all rounds on the site''s data
                           only, as a baseline, and send just the metrics. Neither Train nor Personalize
                           covers Alone, so it needs its own consent. With a privacy budget, the results
                           of Personalize and Alone stay at the site, metrics included.'
@@ -1755,7 +1755,7 @@ spec:
                       leaves once and without noise; a script can read the site''s data for it, but
                       a recipe cannot. Train: train the global model on the site''s data. Evaluate:
                       measure it on that data. Personalize: train and measure a model that never leaves
-                      the site. Open: as a key holder, open the sum of a round''s sealed updates.
+                      the site. Open: as a key holder, open the sum of a round''s masked updates.
                       Alone: repeat all rounds on the site''s data only, as a baseline, and send just
                       the metrics. Neither Train nor Personalize covers Alone, so it needs its own
                       consent. With a privacy budget, the results of Personalize and Alone stay at
@@ -1993,12 +1993,12 @@ spec:
                     description: The most participants that may collude, if the site's own copy of
                       the roster has been read and allows shared noise.
                   exposure:
-                    description: Facts that weaken sealing or epsilon. A site has only the coordinator's
-                      word for them.
+                    description: Facts that weaken secure aggregation or epsilon. A site has only
+                      the coordinator's word for them.
                     properties:
                       hosted:
-                        description: 'With sealed updates and sites: the number of participants without
-                          a site, whose keys and noise the coordinator can read.'
+                        description: 'With secure aggregation and sites: the number of participants
+                          without a site, whose keys and noise the coordinator can read.'
                         maximum: 1000
                         minimum: 0
                         type: integer
@@ -2298,7 +2298,8 @@ spec:
                         loss:
                           type: number
                           description: Mean training loss of the last ten steps. The coordinator gets
-                            none for sealed updates, or from a site whose owner has not allowed it.
+                            none with secure aggregation, or from a site whose owner has not allowed
+                            it.
                         speed:
                           type: number
                           description: Tokens, records or steps per second, as `unit` says.

@@ -258,8 +258,8 @@ spec:
                 description: When the quorum had reported, which starts the deadline of participants
                   not yet running.
               quorum:
-                description: The values of spec.quorum in all training tasks of a round with sealed
-                  updates. They stay the same if you edit spec.quorum, because key holders refuse
+                description: The values of spec.quorum in all training tasks of a round with secure
+                  aggregation. They stay the same if you edit spec.quorum, because key holders refuse
                   updates whose tasks differ.
                 properties:
                   minimum:
@@ -769,7 +769,7 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               gathering:
-                description: The task that adds up the sealed updates in `candidates`.
+                description: The task that adds up the masked updates in `candidates`.
                 properties:
                   name:
                     description: Name of the participant that does the task; empty for the preparation
@@ -879,10 +879,10 @@ spec:
                     description: True if the participant also published the counts behind its metrics.
                 type: object
               openings:
-                description: The tasks of the key holders, which together open the sum of the sealed
+                description: The tasks of the key holders, which together open the sum of the masked
                   updates.
                 items:
-                  description: A key holder's task, which helps to open the sum of a round's sealed
+                  description: A key holder's task, which helps to open the sum of a round's masked
                     updates.
                   properties:
                     name:
@@ -1175,16 +1175,16 @@ spec:
                     type: object
                   meanNorm:
                     type: number
-                    description: Norm of the opened mean of sealed updates. The norms of single sealed
-                      updates are unknown.
+                    description: With secure aggregation, the norm of the mean update. Single updates'
+                      norms are unknown.
                   normBound:
                     type: number
-                    description: The strategy.normBound to which participants clipped their sealed
-                      updates.
+                    description: The strategy.normBound to which participants clipped their updates
+                      before masking them.
                   roundingError:
                     type: number
                     description: Expected norm of the error that rounding to integers adds to the
-                      mean of sealed updates. It grows with normBound and with the size of the model.
+                      mean of masked updates. It grows with normBound and with the size of the model.
                   exchangeFree:
                     type: integer
                     description: Free bytes on the exchange volume, which holds the models and updates.

@@ -2148,12 +2148,12 @@ spec:
                     minItems: 2
                     type: array
                     x-kubernetes-list-type: set
-                    description: 'The roster''s two or three key holders. With key holders, updates
-                      are sealed (secure aggregation): the coordinator sees only the sum of a round''s
-                      updates. Two are recommended: both must open the sum, so one honest holder protects
-                      the updates, and a round waits for both. Of three, any two open the sum, so
-                      one may be absent, but a dishonest coordinator with one holder''s key can read
-                      a single update. Default: updates are not sealed.'
+                    description: 'The roster''s two or three key holders. They turn on secure aggregation:
+                      the coordinator sees only the sum of a round''s updates. Two are recommended:
+                      both must open the sum, so one honest holder protects the updates, and a round
+                      waits for both. Of three, any two open the sum, so one may be absent, but a
+                      dishonest coordinator with one holder''s key can read a single update. Default:
+                      no secure aggregation.'
                 type: object
                 x-kubernetes-validations:
                 - message: is empty; add a budget, a roster, or both
@@ -2679,7 +2679,7 @@ spec:
                       A site that has the previous model downloads only this patch, and rebuilds the
                       new model bit for bit. What the encoding leaves out is added to the next round's
                       change. If left out, sites download the whole model in fp32. Works with privacy
-                      budgets and sealed updates, but not with SCAFFOLD or the adapter aggregation
+                      budgets and secure aggregation, but not with SCAFFOLD or the adapter aggregation
                       Product.
                 type: object
                 x-kubernetes-validations:
@@ -3996,10 +3996,10 @@ spec:
                 maximum: 10000
                 minimum: 1
                 type: integer
-                description: With sealed updates, the last round that may be abandoned without blocking
-                  the training. A key holder's refusal blocks it if the reason is SetChanged or there
-                  is a privacy budget. After restoring a backup, set this to the last round that was
-                  opened before the restore.
+                description: With secure aggregation, the last round that may be abandoned without
+                  blocking the training. A key holder's refusal blocks it if the reason is SetChanged
+                  or there is a privacy budget. After restoring a backup, set this to the last round
+                  that was opened before the restore.
               suspend:
                 default: false
                 description: 'Set to true to pause the training: running pods stop immediately, and
@@ -4781,7 +4781,8 @@ spec:
                         loss:
                           type: number
                           description: Mean training loss of the last ten steps. The coordinator gets
-                            none for sealed updates, or from a site whose owner has not allowed it.
+                            none with secure aggregation, or from a site whose owner has not allowed
+                            it.
                         speed:
                           type: number
                           description: Tokens, records or steps per second, as `unit` says.
@@ -4819,7 +4820,7 @@ spec:
                 maxItems: 100
                 type: array
                 description: Numbers of the rounds that made no model, because key holders could not
-                  open their sealed updates. Abandoned rounds count towards spec.rounds.
+                  open the sum of their masked updates. Abandoned rounds count towards spec.rounds.
                 x-kubernetes-list-type: atomic
               lostUpdates:
                 type: integer
@@ -4863,12 +4864,12 @@ spec:
                     type: string
                     description: Human-readable explanation of `caveat`.
                   exposure:
-                    description: Facts that weaken sealing or epsilon. A site has only the coordinator's
-                      word for them.
+                    description: Facts that weaken secure aggregation or epsilon. A site has only
+                      the coordinator's word for them.
                     properties:
                       hosted:
-                        description: 'With sealed updates and sites: the number of participants without
-                          a site, whose keys and noise the coordinator can read.'
+                        description: 'With secure aggregation and sites: the number of participants
+                          without a site, whose keys and noise the coordinator can read.'
                         maximum: 1000
                         minimum: 0
                         type: integer

@@ -167,7 +167,7 @@ spec:
                       leaves once and without noise; a script can read the site''s data for it, but
                       a recipe cannot. Train: train the global model on the site''s data. Evaluate:
                       measure it on that data. Personalize: train and measure a model that never leaves
-                      the site. Open: as a key holder, open the sum of a round''s sealed updates.
+                      the site. Open: as a key holder, open the sum of a round''s masked updates.
                       Alone: repeat all rounds on the site''s data only, as a baseline, and send just
                       the metrics. Neither Train nor Personalize covers Alone, so it needs its own
                       consent. With a privacy budget, the results of Personalize and Alone stay at
@@ -821,8 +821,8 @@ spec:
               liveLoss:
                 type: boolean
                 description: Whether the coordinator may watch the training loss during a round. The
-                  loss still stays at the site with a privacy budget, with sealed updates, and if
-                  `leaves` does not list `loss`. By default, the coordinator sees only steps, speed,
+                  loss still stays at the site with a privacy budget, with secure aggregation, and
+                  if `leaves` does not list `loss`. By default, the coordinator sees only steps, speed,
                   GPU memory and times.
               shown:
                 description: What the request said besides its terms when the owner answered, which
@@ -1015,7 +1015,7 @@ spec:
                           for it, but a recipe cannot. Train: train the global model on the site''s
                           data. Evaluate: measure it on that data. Personalize: train and measure
                           a model that never leaves the site. Open: as a key holder, open the sum
-                          of a round''s sealed updates. Alone: repeat all rounds on the site''s data
+                          of a round''s masked updates. Alone: repeat all rounds on the site''s data
                           only, as a baseline, and send just the metrics. Neither Train nor Personalize
                           covers Alone, so it needs its own consent. With a privacy budget, the results
                           of Personalize and Alone stay at the site, metrics included.'
@@ -1763,7 +1763,7 @@ spec:
                       leaves once and without noise; a script can read the site''s data for it, but
                       a recipe cannot. Train: train the global model on the site''s data. Evaluate:
                       measure it on that data. Personalize: train and measure a model that never leaves
-                      the site. Open: as a key holder, open the sum of a round''s sealed updates.
+                      the site. Open: as a key holder, open the sum of a round''s masked updates.
                       Alone: repeat all rounds on the site''s data only, as a baseline, and send just
                       the metrics. Neither Train nor Personalize covers Alone, so it needs its own
                       consent. With a privacy budget, the results of Personalize and Alone stay at
@@ -2001,12 +2001,12 @@ spec:
                     description: The most participants that may collude, if the site's own copy of
                       the roster has been read and allows shared noise.
                   exposure:
-                    description: Facts that weaken sealing or epsilon. A site has only the coordinator's
-                      word for them.
+                    description: Facts that weaken secure aggregation or epsilon. A site has only
+                      the coordinator's word for them.
                     properties:
                       hosted:
-                        description: 'With sealed updates and sites: the number of participants without
-                          a site, whose keys and noise the coordinator can read.'
+                        description: 'With secure aggregation and sites: the number of participants
+                          without a site, whose keys and noise the coordinator can read.'
                         maximum: 1000
                         minimum: 0
                         type: integer
@@ -2306,7 +2306,8 @@ spec:
                         loss:
                           type: number
                           description: Mean training loss of the last ten steps. The coordinator gets
-                            none for sealed updates, or from a site whose owner has not allowed it.
+                            none with secure aggregation, or from a site whose owner has not allowed
+                            it.
                         speed:
                           type: number
                           description: Tokens, records or steps per second, as `unit` says.
@@ -4774,12 +4775,12 @@ spec:
                     minItems: 2
                     type: array
                     x-kubernetes-list-type: set
-                    description: 'The roster''s two or three key holders. With key holders, updates
-                      are sealed (secure aggregation): the coordinator sees only the sum of a round''s
-                      updates. Two are recommended: both must open the sum, so one honest holder protects
-                      the updates, and a round waits for both. Of three, any two open the sum, so
-                      one may be absent, but a dishonest coordinator with one holder''s key can read
-                      a single update. Default: updates are not sealed.'
+                    description: 'The roster''s two or three key holders. They turn on secure aggregation:
+                      the coordinator sees only the sum of a round''s updates. Two are recommended:
+                      both must open the sum, so one honest holder protects the updates, and a round
+                      waits for both. Of three, any two open the sum, so one may be absent, but a
+                      dishonest coordinator with one holder''s key can read a single update. Default:
+                      no secure aggregation.'
                 type: object
                 x-kubernetes-validations:
                 - message: is empty; add a budget, a roster, or both
@@ -5305,7 +5306,7 @@ spec:
                       A site that has the previous model downloads only this patch, and rebuilds the
                       new model bit for bit. What the encoding leaves out is added to the next round's
                       change. If left out, sites download the whole model in fp32. Works with privacy
-                      budgets and sealed updates, but not with SCAFFOLD or the adapter aggregation
+                      budgets and secure aggregation, but not with SCAFFOLD or the adapter aggregation
                       Product.
                 type: object
                 x-kubernetes-validations:
@@ -6622,10 +6623,10 @@ spec:
                 maximum: 10000
                 minimum: 1
                 type: integer
-                description: With sealed updates, the last round that may be abandoned without blocking
-                  the training. A key holder's refusal blocks it if the reason is SetChanged or there
-                  is a privacy budget. After restoring a backup, set this to the last round that was
-                  opened before the restore.
+                description: With secure aggregation, the last round that may be abandoned without
+                  blocking the training. A key holder's refusal blocks it if the reason is SetChanged
+                  or there is a privacy budget. After restoring a backup, set this to the last round
+                  that was opened before the restore.
               suspend:
                 default: false
                 description: 'Set to true to pause the training: running pods stop immediately, and
@@ -7407,7 +7408,8 @@ spec:
                         loss:
                           type: number
                           description: Mean training loss of the last ten steps. The coordinator gets
-                            none for sealed updates, or from a site whose owner has not allowed it.
+                            none with secure aggregation, or from a site whose owner has not allowed
+                            it.
                         speed:
                           type: number
                           description: Tokens, records or steps per second, as `unit` says.
@@ -7445,7 +7447,7 @@ spec:
                 maxItems: 100
                 type: array
                 description: Numbers of the rounds that made no model, because key holders could not
-                  open their sealed updates. Abandoned rounds count towards spec.rounds.
+                  open the sum of their masked updates. Abandoned rounds count towards spec.rounds.
                 x-kubernetes-list-type: atomic
               lostUpdates:
                 type: integer
@@ -7489,12 +7491,12 @@ spec:
                     type: string
                     description: Human-readable explanation of `caveat`.
                   exposure:
-                    description: Facts that weaken sealing or epsilon. A site has only the coordinator's
-                      word for them.
+                    description: Facts that weaken secure aggregation or epsilon. A site has only
+                      the coordinator's word for them.
                     properties:
                       hosted:
-                        description: 'With sealed updates and sites: the number of participants without
-                          a site, whose keys and noise the coordinator can read.'
+                        description: 'With secure aggregation and sites: the number of participants
+                          without a site, whose keys and noise the coordinator can read.'
                         maximum: 1000
                         minimum: 0
                         type: integer
@@ -8774,8 +8776,8 @@ spec:
                 description: When the quorum had reported, which starts the deadline of participants
                   not yet running.
               quorum:
-                description: The values of spec.quorum in all training tasks of a round with sealed
-                  updates. They stay the same if you edit spec.quorum, because key holders refuse
+                description: The values of spec.quorum in all training tasks of a round with secure
+                  aggregation. They stay the same if you edit spec.quorum, because key holders refuse
                   updates whose tasks differ.
                 properties:
                   minimum:
@@ -9285,7 +9287,7 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               gathering:
-                description: The task that adds up the sealed updates in `candidates`.
+                description: The task that adds up the masked updates in `candidates`.
                 properties:
                   name:
                     description: Name of the participant that does the task; empty for the preparation
@@ -9395,10 +9397,10 @@ spec:
                     description: True if the participant also published the counts behind its metrics.
                 type: object
               openings:
-                description: The tasks of the key holders, which together open the sum of the sealed
+                description: The tasks of the key holders, which together open the sum of the masked
                   updates.
                 items:
-                  description: A key holder's task, which helps to open the sum of a round's sealed
+                  description: A key holder's task, which helps to open the sum of a round's masked
                     updates.
                   properties:
                     name:
@@ -9691,16 +9693,16 @@ spec:
                     type: object
                   meanNorm:
                     type: number
-                    description: Norm of the opened mean of sealed updates. The norms of single sealed
-                      updates are unknown.
+                    description: With secure aggregation, the norm of the mean update. Single updates'
+                      norms are unknown.
                   normBound:
                     type: number
-                    description: The strategy.normBound to which participants clipped their sealed
-                      updates.
+                    description: The strategy.normBound to which participants clipped their updates
+                      before masking them.
                   roundingError:
                     type: number
                     description: Expected norm of the error that rounding to integers adds to the
-                      mean of sealed updates. It grows with normBound and with the size of the model.
+                      mean of masked updates. It grows with normBound and with the size of the model.
                   exchangeFree:
                     type: integer
                     description: Free bytes on the exchange volume, which holds the models and updates.

@@ -43,8 +43,8 @@ class TaskActivity(StatusModel):
     """Number of steps or records in the stage, if the task knows it."""
 
     loss: float | None = None
-    """Mean training loss of the last ten steps. The coordinator gets none for sealed updates, or
-    from a site whose owner has not allowed it."""
+    """Mean training loss of the last ten steps. The coordinator gets none with secure aggregation,
+    or from a site whose owner has not allowed it."""
 
     speed: float | None = None
     """Tokens, records or steps per second, as `unit` says."""

@@ -121,7 +121,7 @@ class Compression(Model):
     """How the aggregator encodes each round's change of the global model. A site that has the
     previous model downloads only this patch, and rebuilds the new model bit for bit. What the
     encoding leaves out is added to the next round's change. If left out, sites download the whole
-    model in fp32. Works with privacy budgets and sealed updates, but not with SCAFFOLD or the
+    model in fp32. Works with privacy budgets and secure aggregation, but not with SCAFFOLD or the
     adapter aggregation Product."""
 
     def to_task(self) -> CodecSettings | None:

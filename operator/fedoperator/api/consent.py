@@ -171,12 +171,12 @@ class Permissions(Model):
         Field(min_length=1, max_length=6),
     ]
     """Tasks that the site may run. Init: create the initial model, which leaves once and without
-    noise; a script can read the site's data for it, but a recipe cannot. Train: train the
-    global model on the site's data. Evaluate: measure it on that data. Personalize: train and
-    measure a model that never leaves the site. Open: as a key holder, open the sum of a round's
-    sealed updates. Alone: repeat all rounds on the site's data only, as a baseline, and send just
-    the metrics. Neither Train nor Personalize covers Alone, so it needs its own consent. With a
-    privacy budget, the results of Personalize and Alone stay at the site, metrics included."""
+    noise; a script can read the site's data for it, but a recipe cannot. Train: train the global
+    model on the site's data. Evaluate: measure it on that data. Personalize: train and measure a
+    model that never leaves the site. Open: as a key holder, open the sum of a round's masked
+    updates. Alone: repeat all rounds on the site's data only, as a baseline, and send just the
+    metrics. Neither Train nor Personalize covers Alone, so it needs its own consent. With a privacy
+    budget, the results of Personalize and Alone stay at the site, metrics included."""
 
     parameters: Annotated[list[ShortText], Field(max_length=200)] = []
     """Names of the parameters that the script gets. Their values may change in each round."""
@@ -415,8 +415,8 @@ class ConsentSpec(Model):
 
     live_loss: bool | None = None
     """Whether the coordinator may watch the training loss during a round. The loss still stays at
-    the site with a privacy budget, with sealed updates, and if `leaves` does not list `loss`. By
-    default, the coordinator sees only steps, speed, GPU memory and times."""
+    the site with a privacy budget, with secure aggregation, and if `leaves` does not list `loss`.
+    By default, the coordinator sees only steps, speed, GPU memory and times."""
 
     shown: ShownRequest | None = None
 

@@ -8,10 +8,11 @@ from fedoperator.api.base import MessageText, Name, ShortText, StatusModel
 
 
 class Exposure(StatusModel):
-    """Facts that weaken sealing or epsilon. A site has only the coordinator's word for them."""
+    """Facts that weaken secure aggregation or epsilon. A site has only the coordinator's word for
+    them."""
 
     hosted: Annotated[int, Field(ge=0, le=1000)] = 0
-    """With sealed updates and sites: the number of participants without a site, whose keys and
+    """With secure aggregation and sites: the number of participants without a site, whose keys and
     noise the coordinator can read."""
 
     hosted_holders: Annotated[list[Name], Field(max_length=3)] = []

@@ -95,11 +95,11 @@ class Privacy(Model):
     contributed to a model."""
 
     key_holders: KeyHolders | None = None
-    """The roster's two or three key holders. With key holders, updates are sealed (secure
-    aggregation): the coordinator sees only the sum of a round's updates. Two are recommended: both
-    must open the sum, so one honest holder protects the updates, and a round waits for both. Of
-    three, any two open the sum, so one may be absent, but a dishonest coordinator with one holder's
-    key can read a single update. Default: updates are not sealed."""
+    """The roster's two or three key holders. They turn on secure aggregation: the coordinator sees
+    only the sum of a round's updates. Two are recommended: both must open the sum, so one honest
+    holder protects the updates, and a round waits for both. Of three, any two open the sum, so one
+    may be absent, but a dishonest coordinator with one holder's key can read a single update.
+    Default: no secure aggregation."""
 
 
 _with_budget = ConditionalRule(

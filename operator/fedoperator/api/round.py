@@ -148,7 +148,7 @@ def any_open(tasks: Iterable[TaskStatus]) -> bool:
 
 
 class OpeningStatus(TaskStatus):
-    """A key holder's task, which helps to open the sum of a round's sealed updates."""
+    """A key holder's task, which helps to open the sum of a round's masked updates."""
 
     seeds: Annotated[list[ShortText], Field(max_length=3)] = []
     """Names of the masks that the key holder sums. With two key holders, a mask is named after
@@ -235,13 +235,13 @@ class AggregationStats(StatusModel):
     """Smallest, median and largest cosine between an accepted update and the combined update."""
 
     mean_norm: float | None = None
-    """Norm of the opened mean of sealed updates. The norms of single sealed updates are unknown."""
+    """With secure aggregation, the norm of the mean update. Single updates' norms are unknown."""
 
     norm_bound: float | None = None
-    """The strategy.normBound to which participants clipped their sealed updates."""
+    """The strategy.normBound to which participants clipped their updates before masking them."""
 
     rounding_error: float | None = None
-    """Expected norm of the error that rounding to integers adds to the mean of sealed updates. It
+    """Expected norm of the error that rounding to integers adds to the mean of masked updates. It
     grows with normBound and with the size of the model."""
 
     exchange_free: int | None = None
@@ -252,7 +252,7 @@ class AggregationStats(StatusModel):
 
 
 class Abandonment(StatusModel):
-    """Why a round with sealed updates ended without a global model."""
+    """Why a round with secure aggregation ended without a global model."""
 
     reason: ShortText
     """Why the sum cannot be opened: SetChanged, TasksDiffer, TooFewUpdates or SetInvalid."""
@@ -262,7 +262,7 @@ class Abandonment(StatusModel):
 
 
 class PinnedQuorum(StatusModel):
-    """The values of spec.quorum in the tasks of a round with sealed updates."""
+    """The values of spec.quorum in the tasks of a round with secure aggregation."""
 
     minimum: int
     """The quorum.minimum that participants compare with their roster."""
@@ -418,8 +418,8 @@ class RoundStatus(StatusModel):
     """When the quorum had reported, which starts the deadline of participants not yet running."""
 
     quorum: PinnedQuorum | None = None
-    """The values of spec.quorum in all training tasks of a round with sealed updates. They stay the
-    same if you edit spec.quorum, because key holders refuse updates whose tasks differ."""
+    """The values of spec.quorum in all training tasks of a round with secure aggregation. They stay
+    the same if you edit spec.quorum, because key holders refuse updates whose tasks differ."""
 
     misses: int = 0
     """Number of times that the round missed its quorum, or lacked key holders."""
@@ -448,10 +448,10 @@ class RoundStatus(StatusModel):
     then show which updates were read."""
 
     gathering: TaskStatus | None = None
-    """The task that adds up the sealed updates in `candidates`."""
+    """The task that adds up the masked updates in `candidates`."""
 
     openings: Annotated[list[OpeningStatus], Field(max_length=100)] = []
-    """The tasks of the key holders, which together open the sum of the sealed updates."""
+    """The tasks of the key holders, which together open the sum of the masked updates."""
 
     opening_since: datetime | None = None
     """When key holders were last asked to open the sum. Their deadline counts from then."""

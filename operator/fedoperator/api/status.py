@@ -233,8 +233,8 @@ class TrainingStatus(StatusModel):
     activity: Activity | None = None
 
     abandoned_rounds: Annotated[list[int], Field(max_length=MAX_ABANDONED)] | None = None
-    """Numbers of the rounds that made no model, because key holders could not open their sealed
-    updates. Abandoned rounds count towards spec.rounds."""
+    """Numbers of the rounds that made no model, because key holders could not open the sum of their
+    masked updates. Abandoned rounds count towards spec.rounds."""
 
     lost_updates: int | None = None
     """Number of updates that the published rounds asked for, but that failed, were late or were

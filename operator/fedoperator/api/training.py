@@ -558,8 +558,8 @@ class TrainingSpec(Model):
     security: Security = Security()
     network: Network = Network()
     allow_abandoned_until: Annotated[int, Field(ge=1, le=10000)] | None = None
-    """With sealed updates, the last round that may be abandoned without blocking the training. A
-    key holder's refusal blocks it if the reason is SetChanged or there is a privacy budget. After
+    """With secure aggregation, the last round that may be abandoned without blocking the training.
+    A key holder's refusal blocks it if the reason is SetChanged or there is a privacy budget. After
     restoring a backup, set this to the last round that was opened before the restore."""
 
     suspend: bool = False

@@ -118,8 +118,9 @@ class TrainingNotice(Message):
         reason: Why the training is suspended or over, as a CamelCase word.
         rounds: Its `spec.rounds`.
         participants: Those at this site.
-        key_holders: Its `spec.privacy.keyHolders`, which is empty unless updates are sealed.
-        exposure: Its `status.guarantee.exposure`, if anything weakens its sealing or its epsilon.
+        key_holders: Its `spec.privacy.keyHolders`, which is empty without secure aggregation.
+        exposure: Its `status.guarantee.exposure`, if anything weakens secure aggregation or
+            epsilon.
         introduction: Absent once the training has ended, and from gateways before 0.4.0.
         result: The final model, if the training has succeeded and the site may have it.
         withheld: Why a training that has succeeded has no `result`, such as NotShared.

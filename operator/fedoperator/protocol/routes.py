@@ -43,7 +43,7 @@ class Route(enum.Enum):
     returns a `JoinAnswer`. Each invitation gets 60 requests a minute, and all wrong tokens share
     another 60."""
     FILLER_DOWNLOAD = "GET /v1/filler"
-    """Returns `?bytes=` of filler, with which `fedtrain site check` measures the line."""
+    """Returns `?bytes=` of filler, with which `fedtrain site check` measures the connection."""
     FILLER_UPLOAD = "POST /v1/filler"
     """Discards up to 512 KiB of filler."""
     GOODBYE = "POST /v1/goodbye"

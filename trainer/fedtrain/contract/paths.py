@@ -85,10 +85,10 @@ TEXT_COUNTS_FILE = "text-counts.json"
 SCHEMA_FILE = "schema.json"
 MANIFEST_FILE = "manifest.json"
 SUM_FILE = "sum.safetensors"
-"""File with the sum of a round's sealed (masked) updates."""
+"""File with the sum of a round's masked updates."""
 
 SET_FILE = "set.json"
-"""File that lists the updates in a round's sealed sum."""
+"""File that lists the updates in a round's masked sum."""
 
 TRIAL_FACTS_FILE = "facts.jsonl"
 """The `DataFacts` of each line in a trial's `TRIAL_DATA_FILE`."""
@@ -117,7 +117,7 @@ OPENING_LABEL = "opening-"
 """Label of a folder, temporary or published, with a key holder's opening (a sum of masks)."""
 
 GATHERED_LABEL = "gathered-"
-"""Label in the name of a folder, temporary or published, with a round's sum of sealed updates."""
+"""Label in the name of a folder, temporary or published, with a round's sum of masked updates."""
 
 
 def global_folder(round_number: int, n: int) -> str:

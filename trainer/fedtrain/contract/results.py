@@ -69,7 +69,7 @@ class Receipt:
         before: the global model's metrics before the participant fine-tuned it for itself.
         epsilon: privacy budget that the participant has spent so far, including this attempt.
         roster: fingerprint of the participant's roster.
-        seeds: for each key holder, the encrypted seeds of the masks that hide a sealed update.
+        seeds: for each key holder, the encrypted seeds of the masks that hide an update.
         bound: the norm to which the update was clipped before it was masked. With shared noise,
             the value of 2³¹ integer units, at which a sum wraps around.
         signature: the participant's signature of the update; see `fedtrain.identity`.
@@ -178,7 +178,7 @@ class Message:
             published counts, and SCORE reports metrics, before and labels, which is a packed
             `LabelTable`. AGGREGATE reports digest, verdicts, reasons, details, filled, bytes,
             seconds, peakMemory, residual, exchangeFree, exchangeSize, spread, norms, cosines, and
-            for sealed updates meanNorm, the L2 norm of their mean. So that a thousand fit,
+            with secure aggregation meanNorm, the L2 norm of the mean. So that a thousand fit,
             `verdicts` has one character for each candidate: a dot if it was accepted, otherwise a
             key of `reasons`. TRAIN adds the minimum and the colluders of a roster for shared noise,
             and INIT may add `withoutNoise: true`.

@@ -70,7 +70,7 @@ class SealingSettings(TypedDict, total=False):
         bound, parties: maximum norm of an update, and number of participants (except for OPEN).
             There is no bound with shared noise.
         holders, minimum: the key holders and the quorum (TRAIN).
-        gathered: folder with the sum of the sealed updates (OPEN and AGGREGATE).
+        gathered: folder with the sum of the masked updates (OPEN and AGGREGATE).
         seeds: names of the masks to add up (OPEN).
         openings: the key holder and attempt of each sum of masks (AGGREGATE).
     """

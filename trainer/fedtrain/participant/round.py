@@ -342,7 +342,7 @@ class Round:
             rnd.report(step + 1, len(loader), loss=loss, records=len(batch))
 
         It takes microseconds, and only the call on rank 0 counts. With a privacy budget,
-        the coordinator sees none of it, and with sealed updates, not the loss.
+        the coordinator sees none of it, and with secure aggregation, not the loss.
 
         Args:
             step: The number of steps that the round has finished, over all of its epochs.

@@ -46,8 +46,8 @@ def add_parser(commands: parsing.Commands) -> None:
         "--holders",
         metavar="NAME,NAME[,NAME]",
         default="",
-        help="key holders for secure aggregation (sealed updates): with two (recommended), both "
-        "must open each sum; with three, any two can (default: none)",
+        help="key holders for secure aggregation: with two (recommended), both must open each "
+        "sum; with three, any two can (default: none)",
     )
     roster.add_argument(
         "--minimum",

@@ -41,7 +41,7 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     ),
     "training_rounds": MetricDefinition("spec of the training", "Number of rounds in spec.rounds."),
     "training_abandoned_rounds": MetricDefinition(
-        _TRAINING, "Rounds that made no model, because their sealed updates could not be opened."
+        _TRAINING, "Rounds that made no model, because their masked sum could not be opened."
     ),
     "training_started_timestamp_seconds": MetricDefinition(
         _TRAINING, "Time of the operator's first reconciliation of the training."
@@ -103,8 +103,8 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     ),
     "task_loss": MetricDefinition(
         _PROGRESS,
-        "Mean training loss of the last ten steps; absent for sealed updates, and for a site whose"
-        " owner has not allowed it.",
+        "Mean training loss of the last ten steps; absent with secure aggregation, and for a site"
+        " whose owner has not allowed it.",
         _TASK,
     ),
     "task_speed": MetricDefinition(

@@ -61,7 +61,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--live-loss",
         action=argparse.BooleanOptionalAction,
         help="let the coordinator watch the training loss during a round, unless there is a "
-        "privacy budget or updates are sealed; off until you set it",
+        "privacy budget or secure aggregation; off until you set it",
     )
     answer = parser.add_mutually_exclusive_group()
     answer.add_argument(

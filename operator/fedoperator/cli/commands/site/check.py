@@ -12,8 +12,8 @@ DESCRIPTION = """\
 Try a coordinator's request before you allow it. After you confirm, the site's agent runs one task
 on your data, with a scratch and a privacy ledger that are then deleted. The report says what the
 script failed on, or its time per step and peak memory, the disk space that the training needs, and
-the speed of the line. For a recipe, it also shows how your records were read, and how many people
-they belong to. Try other columns with --person and --column, and map labels that the recipe
+the speed of the connection. For a recipe, it also shows how your records were read, and how many
+people they belong to. Try other columns with --person and --column, and map labels that the recipe
 does not know with --map-label. On a cluster, it also measures whether NetworkPolicies are enforced.
 
 Nothing of the data leaves the site, and no privacy budget is spent. The agent downloads the models
