@@ -197,7 +197,9 @@ def test_a_sites_owner_is_told_of_it_tries_it_and_consents(copy):
             stack.callback(processes.kill, str(copy.folder / name / "children"))
         words = ("tiny.yaml", "--out=remote", f"--listen={url}", "--claim=base=base")
         coordinator = copy.start(stack, "run", *words)
-        copy.start(stack, "site", "run", f"http://{url}", "--name=north", "--out=north")
+        copy.start(
+            stack, "site", "run", f"http://{url}", "--name=north", "--scripts=data", "--out=north"
+        )
         until((copy.folder / "north/consents/tiny.north.yaml").exists, 60)
 
         answers = ("tiny.north", "--out=north", "--data=data", "--base=base")

@@ -92,6 +92,8 @@ def _choose_parameters(
     parameters = dict(export.parameters)
     if export.stored is None and not info.generates:  # The others store it in the tokenizer.
         tokenizer = read_object(export.folder / "tokenizer_config.json")
+        if not tokenizer:
+            raise ContractError("BadModel", f"{export.folder} has no valid tokenizer_config.json")
         parameters["maxLength"] = tokenizer.get("model_max_length")
     if flags.max_length:
         parameters["maxLength"] = flags.max_length

@@ -135,6 +135,7 @@ def split_batch(
     `together` consecutive rows count as one, and so stay in one micro-batch.
     """
     lengths = _measure_groups(batch["attention_mask"].sum(dim=1).tolist(), together)
+    answers = _measure_groups(answers, together)
     parts, start = [], 0
     while start < len(lengths):
         width = lengths[start]
