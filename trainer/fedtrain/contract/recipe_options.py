@@ -13,15 +13,11 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any, Literal
 
 __all__ = [
-    "NEW_OFFER_VERSION",
     "RecipeOption",
     "merge_label_maps",
     "name_field",
     "normalize_label",
 ]
-
-NEW_OFFER_VERSION = 5
-"""The `offer_version` of the options that the next release adds."""
 
 _ARGUMENT_LIMIT = 4096
 """Characters in one argument of a trainer or a consent."""
@@ -49,7 +45,8 @@ class RecipeOption:
     Args:
         kind: A `count` is a positive integer, and a `number` is a float.
         offer_version: The first version of offers that may have the option, so that older agents
-            say that they are too old for it. A new option has `NEW_OFFER_VERSION`.
+            say that they are too old for it. A new option has one more than the highest of the
+            last release, which is 4.
         request: The sentence that tells a site's owner what the setting does, with `{}` for its
             value.
         is_exported: Whether it decides what the model gets of a record, so that an export keeps it

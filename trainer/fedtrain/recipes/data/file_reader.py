@@ -90,6 +90,7 @@ class FileReader:
                 notes.append(f"{location} is read as a table, because its first line names columns")
             yield from csv_files.read_csv(path, codec, columns, location, notes, private=private)
         else:
+            assert own.layout in (Layout.DOCUMENT, Layout.CONLL), f"{own.layout} needs a reader"
             yield self._read_document(path, codec, columns, location)
 
     def _read_document(

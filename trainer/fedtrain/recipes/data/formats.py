@@ -1,4 +1,4 @@
-"""The table of file formats. Apart from `compression`, only this module looks at extensions."""
+"""The table of file formats. The readers ask it, instead of looking at extensions."""
 
 import enum
 from collections.abc import Collection, Mapping

@@ -5,8 +5,9 @@ nor its digests. Each module here subclasses today's parts as one release had th
 the release after it. Nothing else imports this package, except `training.script` for such a
 training; a contract in pyproject.toml checks that.
 
-To change how today's recipes read, order, batch or answer records, raise `READING` once for the
-next release, and keep the present behavior in a new module here.
+To change how today's recipes read, order, batch or answer records, raise `READING` in
+`contract/history.py` once for the next release, and keep the present behavior in a new module that
+`_RELEASES` lists.
 """
 
 from typing import Any
