@@ -5142,6 +5142,14 @@ spec:
                             type: string
                             description: Column with the text. SFT learns all of it, and the other
                               recipes label it.
+                          images:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: 'Column with a record''s images, as paths or embedded in
+                              Parquet. Default: image or images. It is read only with recipe.images.'
                           label:
                             maxLength: 256
                             minLength: 1
@@ -5282,6 +5290,20 @@ spec:
                     title: text without $( and $$
                     type: string
                     description: System message for conversations that have none of their own.
+                  images:
+                    type: boolean
+                    description: Whether the model also gets the images of the records, for which
+                      model.base must be a vision language model. Its vision tower and projector stay
+                      frozen.
+                  imageSize:
+                    maximum: 16384
+                    minimum: 16
+                    title: number of pixels
+                    type: integer
+                    description: 'Longest side to which the model''s processor scales an image, which
+                      decides its numbers of tiles and tokens. For Qwen''s models it limits the area
+                      to the square of this, and a model with a fixed size ignores it. Default: the
+                      processor''s own.'
                   steps:
                     maximum: 10000000
                     minimum: 1
@@ -5479,6 +5501,12 @@ spec:
                 - fieldPath: .thinking
                   messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
                   rule: '!has(self.thinking) || self.name in [''SFT'']'
+                - fieldPath: .images
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!has(self.images) || self.name in [''SFT'']'
+                - fieldPath: .imageSize
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!has(self.imageSize) || self.name in [''SFT'']'
                 - fieldPath: .labels
                   messageExpression: '"%s has no such setting; remove it, or use TextClassification
                     or TokenClassification".format([self.name])'
@@ -5505,19 +5533,19 @@ spec:
                     >= 1)
                 - fieldPath: .data.columns
                   message: SFT has no column label; remove it, or use one of messages, prompt, completion,
-                    text, context, patient
+                    text, images, context, patient
                   rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.label)'
                 - fieldPath: .data.columns
                   message: SFT has no column tokens; remove it, or use one of messages, prompt, completion,
-                    text, context, patient
+                    text, images, context, patient
                   rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.tokens)'
                 - fieldPath: .data.columns
                   message: SFT has no column tags; remove it, or use one of messages, prompt, completion,
-                    text, context, patient
+                    text, images, context, patient
                   rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.tags)'
                 - fieldPath: .data.columns
                   message: SFT has no column spans; remove it, or use one of messages, prompt, completion,
-                    text, context, patient
+                    text, images, context, patient
                   rule: '!has(self.data.columns) || self.name != ''SFT'' || !has(self.data.columns.spans)'
                 - fieldPath: .data.columns
                   message: name only one of messages, prompt and completion, or text; context goes
@@ -5525,7 +5553,7 @@ spec:
                   rule: '!has(self.data.columns) || self.name != ''SFT'' || (!has(self.data.columns.prompt)
                     && !has(self.data.columns.completion) && !has(self.data.columns.text) && !has(self.data.columns.context))
                     || (!has(self.data.columns.messages) && !has(self.data.columns.text)) || (!has(self.data.columns.messages)
-                    && !has(self.data.columns.prompt) && !has(self.data.columns.completion))'
+                    && !has(self.data.columns.prompt) && !has(self.data.columns.completion) && !has(self.data.columns.images))'
                 - fieldPath: .data.columns
                   message: TextClassification has no column messages; remove it, or use one of text,
                     label, context, patient
@@ -5538,6 +5566,10 @@ spec:
                   message: TextClassification has no column completion; remove it, or use one of text,
                     label, context, patient
                   rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.completion)'
+                - fieldPath: .data.columns
+                  message: TextClassification has no column images; remove it, or use one of text,
+                    label, context, patient
+                  rule: '!has(self.data.columns) || self.name != ''TextClassification'' || !has(self.data.columns.images)'
                 - fieldPath: .data.columns
                   message: TextClassification has no column tokens; remove it, or use one of text,
                     label, context, patient
@@ -5562,6 +5594,10 @@ spec:
                   message: TokenClassification has no column completion; remove it, or use one of
                     tokens, tags, text, spans, patient
                   rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.completion)'
+                - fieldPath: .data.columns
+                  message: TokenClassification has no column images; remove it, or use one of tokens,
+                    tags, text, spans, patient
+                  rule: '!has(self.data.columns) || self.name != ''TokenClassification'' || !has(self.data.columns.images)'
                 - fieldPath: .data.columns
                   message: TokenClassification has no column label; remove it, or use one of tokens,
                     tags, text, spans, patient
@@ -5590,6 +5626,17 @@ spec:
                     one
                   rule: '!(has(self.shortenPrompts) && self.shortenPrompts) || !has(self.data.columns)
                     || !has(self.data.columns.text)'
+                - fieldPath: .images
+                  message: needs prompts and answers, but data.columns.text is plain text; remove
+                    one
+                  rule: '!(has(self.images) && self.images) || !has(self.data.columns) || !has(self.data.columns.text)'
+                - fieldPath: .images
+                  message: does not work with packing, because its batches are padded; remove packing
+                  rule: '!(has(self.images) && self.images) || !self.packing'
+                - fieldPath: .images
+                  message: is needed for imageSize and data.columns.images; set it to true
+                  rule: (has(self.images) && self.images) || !(has(self.imageSize) || (has(self.data.columns)
+                    && has(self.data.columns.images)))
                 - fieldPath: .keepActivations
                   message: switches gradientCheckpointing off; remove one of them
                   rule: '!has(self.keepActivations) || !self.keepActivations || !self.gradientCheckpointing'
@@ -6192,6 +6239,14 @@ spec:
                               type: string
                               description: Column with the text. SFT learns all of it, and the other
                                 recipes label it.
+                            images:
+                              maxLength: 256
+                              minLength: 1
+                              pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                              title: text without $( and $$
+                              type: string
+                              description: 'Column with a record''s images, as paths or embedded in
+                                Parquet. Default: image or images. It is read only with recipe.images.'
                             label:
                               maxLength: 256
                               minLength: 1
@@ -8586,38 +8641,38 @@ spec:
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''SFT'' || !has(p.recipe.columns.label)))'
               messageExpression: '"recipe.columns of %s: SFT has no column label; remove it, or use
-                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                one of messages, prompt, completion, text, images, context, patient".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.label)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tokens)))'
               messageExpression: '"recipe.columns of %s: SFT has no column tokens; remove it, or use
-                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                one of messages, prompt, completion, text, images, context, patient".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tokens)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tags)))'
               messageExpression: '"recipe.columns of %s: SFT has no column tags; remove it, or use
-                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                one of messages, prompt, completion, text, images, context, patient".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.tags)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''SFT'' || !has(p.recipe.columns.spans)))'
               messageExpression: '"recipe.columns of %s: SFT has no column spans; remove it, or use
-                one of messages, prompt, completion, text, context, patient".format([self.participants.filter(p,
+                one of messages, prompt, completion, text, images, context, patient".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || !has(p.recipe.columns.spans)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''SFT'' || (!has(p.recipe.columns.prompt) && !has(p.recipe.columns.completion)
                 && !has(p.recipe.columns.text) && !has(p.recipe.columns.context)) || (!has(p.recipe.columns.messages)
                 && !has(p.recipe.columns.text)) || (!has(p.recipe.columns.messages) && !has(p.recipe.columns.prompt)
-                && !has(p.recipe.columns.completion))))'
+                && !has(p.recipe.columns.completion) && !has(p.recipe.columns.images))))'
               messageExpression: '"recipe.columns of %s: name only one of messages, prompt and completion,
                 or text; context goes with prompt or text".format([self.participants.filter(p, !(!has(p.recipe)
                 || !has(p.recipe.columns) || self.recipe.name != ''SFT'' || (!has(p.recipe.columns.prompt)
                 && !has(p.recipe.columns.completion) && !has(p.recipe.columns.text) && !has(p.recipe.columns.context))
                 || (!has(p.recipe.columns.messages) && !has(p.recipe.columns.text)) || (!has(p.recipe.columns.messages)
-                && !has(p.recipe.columns.prompt) && !has(p.recipe.columns.completion))))[0].name])'
+                && !has(p.recipe.columns.prompt) && !has(p.recipe.columns.completion) && !has(p.recipe.columns.images))))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.messages)))'
@@ -8639,6 +8694,13 @@ spec:
                 remove it, or use one of text, label, context, patient".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
                 || !has(p.recipe.columns.completion)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.images)))'
+              messageExpression: '"recipe.columns of %s: TextClassification has no column images;
+                remove it, or use one of text, label, context, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TextClassification''
+                || !has(p.recipe.columns.images)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''TextClassification'' || !has(p.recipe.columns.tokens)))'
@@ -8681,6 +8743,13 @@ spec:
                 remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
                 || !has(p.recipe.columns.completion)))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
+                || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.images)))'
+              messageExpression: '"recipe.columns of %s: TokenClassification has no column images;
+                remove it, or use one of tokens, tags, text, spans, patient".format([self.participants.filter(p,
+                !(!has(p.recipe) || !has(p.recipe.columns) || self.recipe.name != ''TokenClassification''
+                || !has(p.recipe.columns.images)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.columns)
                 || self.recipe.name != ''TokenClassification'' || !has(p.recipe.columns.label)))'
@@ -8734,6 +8803,11 @@ spec:
               message: does not work with spec.privacy.budget, which needs a pass for each person;
                 remove it
               fieldPath: .recipe.packing
+            - rule: '!has(self.recipe) || (!(has(self.recipe.images) && self.recipe.images) || !(has(self.privacy)
+                && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which covers only text so far; remove
+                it
+              fieldPath: .recipe.images
             - rule: '!has(self.recipe) || (!self.recipe.fsdp || !(has(self.privacy) && has(self.privacy.budget)))'
               message: does not work with spec.privacy.budget, which clips whole gradients; remove
                 it

@@ -457,6 +457,14 @@ spec:
                         type: string
                         description: Column with the text. SFT learns all of it, and the other recipes
                           label it.
+                      images:
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                        title: text without $( and $$
+                        type: string
+                        description: 'Column with a record''s images, as paths or embedded in Parquet.
+                          Default: image or images. It is read only with recipe.images.'
                       label:
                         maxLength: 256
                         minLength: 1
@@ -1298,6 +1306,14 @@ spec:
                             type: string
                             description: Column with the text. SFT learns all of it, and the other
                               recipes label it.
+                          images:
+                            maxLength: 256
+                            minLength: 1
+                            pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
+                            title: text without $( and $$
+                            type: string
+                            description: 'Column with a record''s images, as paths or embedded in
+                              Parquet. Default: image or images. It is read only with recipe.images.'
                           label:
                             maxLength: 256
                             minLength: 1

@@ -27,6 +27,7 @@ from fedtrain.privacy import shares
 from fedtrain.recipes.splitting import __main__ as program
 from fedtrain.recipes.splitting import preview
 from fedtrain.recipes.splitting.language import LanguageCount
+from tests.support.recipes.images import draw, save_vision_model
 from tests.support.recipes.templates import CHATML, a_chat, a_chat_tokenizer, read_template
 
 HEADER = ["Message", "Queue", "branch", "customer"]
@@ -503,3 +504,24 @@ def test_a_single_text_cannot_be_split(init):
 def test_a_folder_is_called_a_folder(init):
     Path("docs").mkdir()
     assert "docs is a folder" in init("docs", code=1)
+
+
+@pytest.mark.thorough
+def test_images_are_copied_and_those_of_several_records_stay_on_one_side(init):
+    save_vision_model(Path("base"), "qwen3_vl")
+    for number in range(20):
+        draw(Path(f"scans/{number}.png"), "r")
+    rows = [
+        [f"scans/{n}.png", question, "Red."] for question in ("Color?", "Hue?") for n in range(20)
+    ]
+    table = write_table(rows, header=["Scan", "prompt", "completion"])
+    assert "Its first image" in init(table, "--images=Scan", "--participants=2", "--model=base")
+
+    recipe = yaml.safe_load(Path("federation.yaml").read_text())["spec"]["recipe"]
+    assert (recipe["images"], recipe["imageSize"]) == (True, 512)
+    assert recipe["maxLength"] > (512 // 16) ** 2  # the tokens of the largest image
+    places = Counter()
+    for file in Path("data").glob("*/*.jsonl"):
+        names = {json.loads(line)["Scan"][0] for line in file.read_text().splitlines()}
+        places.update((file.parent / name).read_bytes() for name in names)
+    assert places == Counter(path.read_bytes() for path in Path("scans").iterdir())

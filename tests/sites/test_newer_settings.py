@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from datetime import UTC, datetime
 
 import pytest
 
@@ -11,6 +12,7 @@ from fedoperator.api import recipe
 from fedoperator.protocol.offers import VERSION, Offer
 from fedoperator.rounds import old_image
 from fedoperator.rounds.observed import Problem
+from fedoperator.sites.records.consent.coverage import find_blockers
 from fedoperator.sites.records.consent.recipe_text import describe_rows
 from tests.support.releases import unpack_release
 from tests.support.sites.offers import a_consent, an_offer
@@ -57,6 +59,14 @@ def test_settings_that_are_off_leave_the_offer_as_it_was():
 def test_the_request_describes_each_setting(name, value):
     (added,) = describe(an_offer_with(**{name: value})) - describe(an_offer_with())
     assert ("prompt" if value is True else str(value)) in added
+
+
+@pytest.mark.promise
+def test_reading_images_needs_a_new_consent_whose_request_says_so():
+    plain, seeing = an_offer_with(), an_offer_with(images=True)
+    assert not find_blockers(a_consent(plain), plain, datetime.now(UTC))
+    assert find_blockers(a_consent(plain), seeing, datetime.now(UTC))
+    assert any("reads the images" in line for line in describe(seeing) - describe(plain))
 
 
 @pytest.mark.processes

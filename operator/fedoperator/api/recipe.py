@@ -159,6 +159,7 @@ def _refuse_with_plain_text(setting: str, is_set: str) -> Rule:
     )
 
 
+_HAS_IMAGES = "has(self.images) && self.images"
 _ATTRIBUTES = {name: to_snake(name) for name in RECIPE_OPTIONS}
 _SETTINGS = dict.fromkeys(setting for info in RECIPES.values() for setting in info.settings)
 
@@ -175,6 +176,22 @@ class Recipe(Model):
         _refuse_with_plain_text("maxNewTokens", "has(self.maxNewTokens)"),
         _refuse_with_plain_text(
             "shortenPrompts", "has(self.shortenPrompts) && self.shortenPrompts"
+        ),
+        _refuse_with_plain_text("images", _HAS_IMAGES),
+        Rule(
+            field="images",
+            cel=f"!({_HAS_IMAGES}) || !self.packing",
+            check=lambda recipe: not (recipe.images and recipe.packing),
+            message="does not work with packing, because its batches are padded; remove packing",
+        ),
+        Rule(
+            field="images",
+            cel=f"({_HAS_IMAGES}) || "
+            "!(has(self.imageSize) || (has(self.data.columns) && has(self.data.columns.images)))",
+            check=lambda recipe: bool(
+                recipe.images or not (recipe.image_size or recipe.find_columns(None).names_images)
+            ),
+            message="is needed for imageSize and data.columns.images; set it to true",
         ),
         Rule(
             field="keepActivations",
@@ -224,6 +241,15 @@ class Recipe(Model):
 
     system_prompt: Annotated[str, Field(max_length=4000, **PLAIN_TEXT)] | None = None
     """System message for conversations that have none of their own."""
+
+    images: bool | None = None
+    """Whether the model also gets the images of the records, for which model.base must be a vision
+    language model. Its vision tower and projector stay frozen."""
+
+    image_size: Annotated[int, Field(ge=16, le=16384, title="number of pixels")] | None = None
+    """Longest side to which the model's processor scales an image, which decides its numbers of
+    tiles and tokens. For Qwen's models it limits the area to the square of this, and a model with a
+    fixed size ignores it. Default: the processor's own."""
 
     steps: Annotated[int, Field(ge=1, le=10_000_000, title="number of steps")] | None = None
     """Optimizer steps of each participant in each round. Default: one epoch."""

@@ -37,6 +37,10 @@ class ColumnRoles(_Roles):
     context: Annotated[list[Text], Field(min_length=1, max_length=16)] | None = None
     """Further columns that the model reads together with the prompt or the text."""
 
+    @property
+    def names_images(self) -> bool:
+        return "images" in self.to_dict()
+
     def list_pairs(self) -> list[tuple[str, str]]:
         """Each named column as (role, name)."""
         return [

@@ -83,6 +83,12 @@ class RecipeCommand:
         return bool(self.list_values(RECIPE_OPTIONS["maxNewTokens"].name))
 
     @property
+    def roles(self) -> list[str]:
+        """The roles of the columns that this command can read."""
+        reads_images = self.has_flag(RECIPE_OPTIONS["images"].name)
+        return [role for role in self.info.roles if role != "images" or reads_images]
+
+    @property
     def has_head_start(self) -> bool:
         """Whether the recipe trains between tasks, if its processes stay."""
         return self.has_flag(RECIPE_OPTIONS["headStart"].name)

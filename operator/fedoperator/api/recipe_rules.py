@@ -161,6 +161,9 @@ RULES = (
     ),
     _without_budget("duration", "has(self.recipe.duration)", "needs a fixed number of steps"),
     _without_budget("packing", "self.recipe.packing", "needs a pass for each person"),
+    _without_budget(
+        "images", "(has(self.recipe.images) && self.recipe.images)", "covers only text so far"
+    ),
     _without_budget("fsdp", "self.recipe.fsdp", "clips whole gradients"),
     _with_head_start(
         "recipe.headStart",

@@ -54,6 +54,7 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
         private=spec.budget is not None,
         copies=bool(strategy.to_task().get("mu")) + strategy.info.control_variates,
         head_start=bool(recipe.head_start),
+        has_images=bool(recipe.images),
     )
 
 

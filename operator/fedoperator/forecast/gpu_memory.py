@@ -53,6 +53,7 @@ class Setup:
     private: bool
     copies: int
     head_start: bool
+    has_images: bool = False
 
     @property
     def shards(self) -> int:
@@ -76,6 +77,8 @@ def estimate_peak(model: ModelShape, setup: Setup) -> int:
 
     Raises UnknownModelError if the recipe cannot train `model`, or LoRA has unusual targets,
     and UsageError if the model has too few layers."""
+    if setup.has_images:
+        raise UnknownModelError("the memory that a vision tower needs for images is not modeled")
     if setup.has_head and model.family.is_encoder:
         raise UnknownModelError("SFT needs a causal language model, and this is an encoder")
     if model.encoder and (setup.packing or not setup.has_head):

@@ -68,6 +68,16 @@ messages = [{system}{{"role": "user", "content": "Your question"}}]
 inputs = tokenizer.apply_chat_template(
     messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"{thinking}
 )"""
+_IMAGE_CHAT = """\
+processor = transformers.AutoProcessor.from_pretrained(folder)
+# The training used this backend, and another one resizes a little differently.
+processor.image_processor = transformers.AutoImageProcessor.from_pretrained(folder, backend="pil")
+content = [{{"type": "image", "path": "image.png"}}, {{"type": "text", "text": "Your question"}}]
+messages = [{system}{{"role": "user", "content": content}}]
+inputs = processor.apply_chat_template(
+    messages, add_generation_prompt=True, tokenize=True, return_dict=True,
+    return_tensors="pt"{thinking}
+)"""
 _PROMPT = 'inputs = tokenizer({text}, return_tensors="pt", return_token_type_ids=False)'
 _ROOM = """\
 # The prompt and the answer must fit into the model's context.
@@ -198,10 +208,13 @@ def _define_system(prompt: str | None) -> list[str]:
 
 def _build_prompt(export: Export, system_prompt: str | None) -> list[str]:
     if export.read_template():
-        system = '{"role": "system", "content": system}, ' if system_prompt else ""
+        content = '[{"type": "text", "text": system}]' if export.reads_images else "system"
+        system = f'{{"role": "system", "content": {content}}}, ' if system_prompt else ""
         thinks = export.thinking
         thinking = "" if thinks is None else f",\n    enable_thinking={thinks}"
-        prompt = _CHAT.format(system=system, thinking=thinking)
+        prompt = (_IMAGE_CHAT if export.reads_images else _CHAT).format(
+            system=system, thinking=thinking
+        )
     else:  # Without a template, the recipe ends each message with a line break.
         text = '"Your text"' if export.stored is None else r'"Your text\n"'
         prompt = _PROMPT.format(text=r'system + "\nYour text\n"' if system_prompt else text)

@@ -47,6 +47,13 @@ _UNKNOWN_REASONING = (
     "This model writes `</think>` before each reply, so vLLM also needs the `--reasoning-parser` "
     "for this family of models."
 )
+_IMAGES = (
+    "The training turned each image as its EXIF data says, and put transparent parts on white. A "
+    "gray image of more than 8 bits was scaled linearly, so that its darkest pixel became 0 and "
+    "its brightest 255. `fedtrain predict` does the same, but for any other program you must. "
+    "llama.cpp also needs the vision tower, which `convert_hf_to_gguf.py --mmproj` writes and "
+    "`--mmproj` loads."
+)
 _DATE = (
     "The chat template writes a date into the prompt. A server may use today's, so this part of "
     "the prompt can differ from the training's."
@@ -93,6 +100,8 @@ def describe_serving(folder: Path) -> str | None:
         notes.append(_UNKNOWN_PARSER)
     if "date_string" in template or "strftime_now" in template:
         notes.append(_DATE)
+    if export.reads_images:
+        notes.append(_IMAGES)
 
     commands = _COMMANDS.format(
         vllm=" \\\n  ".join(vllm),

@@ -126,6 +126,14 @@ class Export:
         values = (word.removeprefix(start) for word in self.arguments if word.startswith(start))
         return next(values, None)
 
+    def get_count(self, setting: str) -> int | None:
+        text = self.get_option(setting) or ""
+        return int(text) if _COUNT.fullmatch(text) else None
+
+    @property
+    def reads_images(self) -> bool:
+        return RECIPE_OPTIONS["images"].name in self.arguments
+
     @property
     def thinking(self) -> bool | None:
         """The value of `enable_thinking`, if the recipe has set it."""
@@ -133,10 +141,9 @@ class Export:
 
     def choose_answer_length(self, max_length: int | None = None) -> int:
         """The most tokens of an answer, in records of `max_length` or else of the training's."""
-        stated = self.get_option("maxNewTokens") or ""
         if max_length is None and type(self.parameters.get("maxLength")) is int:
             max_length = self.parameters["maxLength"]
-        return choose_answer_length(int(stated) if _COUNT.fullmatch(stated) else None, max_length)
+        return choose_answer_length(self.get_count("maxNewTokens"), max_length)
 
     def read_template(self) -> str:
         """The text of the chat templates, to search in. It is empty if there is none."""

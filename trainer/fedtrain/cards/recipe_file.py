@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from fedtrain.cards.export_files import describe_export
+from fedtrain.cards.image_size import resize_processor
 from fedtrain.contract import MANIFEST_FILE, RECIPE_FILE
 
 
@@ -16,3 +18,5 @@ def write_settings(model: Path, out: Path, settings: Mapping[str, Any] | None) -
     manifest = json.loads((model / MANIFEST_FILE).read_text(encoding="utf-8"))
     document = {**settings, "baseDigest": manifest.get("base_model")}
     (out / RECIPE_FILE).write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
+    if pixels := describe_export(out).get_count("imageSize"):
+        resize_processor(out, pixels)

@@ -12,7 +12,7 @@ EXTRAS = {
     ),
     "recipes": (
         *("accelerate", "bitsandbytes", "jinja2", "openpyxl", "peft", "pyarrow", "safetensors"),
-        *("torch", "transformers"),
+        *("PIL", "torch", "torchvision", "transformers"),
     ),
     "hub": ("huggingface_hub",),
     "signing": ("cryptography",),

@@ -10,8 +10,9 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 
-_UNUSED = ("scipy",)
+UNUSED = ("scipy",)
 """Transformers imports these if they are installed, but needs them for no language model."""
+UNUSED_FOR_TEXT = (*UNUSED, "torchvision")
 
 
 @contextlib.contextmanager
@@ -27,7 +28,7 @@ def hide_packages(*names: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def import_quickly(hide: Sequence[str] = _UNUSED) -> Iterator[None]:
+def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
     """Import libraries without searching their objects for garbage, then or later."""
     gc.disable()
     try:

@@ -90,6 +90,7 @@ class RecipeInfo:
         purpose: What the recipe does, for the owner of the data; it completes "The recipe ...".
         columns: The roles that `recipe.data.columns` may name, in groups of which a table uses one.
             `patient` goes with any group.
+        optional_columns: Roles that a record may lack, each with the roles that it may join.
         new_columns: The description of each of these roles that no earlier row has.
         main_roles: The two roles that `--text` and `--label` name in `fedtrain predict`.
         context: The roles to which `columns.context` may add further columns.
@@ -120,6 +121,7 @@ class RecipeInfo:
     module: str
     purpose: str
     columns: tuple[tuple[str, ...], ...]
+    optional_columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     new_columns: Mapping[str, str] = field(default_factory=dict)
     main_roles: tuple[str, str]
     context: tuple[str, ...] = ()
@@ -149,17 +151,17 @@ class RecipeInfo:
 
     @property
     def role_groups(self) -> list[tuple[str, ...]]:
-        """The groups of `columns`, with `context` in those that it may join."""
-        groups = []
-        for group in self.columns:
-            has_context = any(role in self.context for role in group)
-            groups.append((*group, "context") if has_context else group)
-        return groups
+        """The groups of `columns`, with `context` and the optional roles that may join them."""
+        joining = {**self.optional_columns, "context": self.context}
+        return [
+            (*group, *(role for role, others in joining.items() if set(group) & set(others)))
+            for group in self.columns
+        ]
 
     @property
     def roles(self) -> tuple[str, ...]:
         named = dict.fromkeys(role for group in self.columns for role in group)
-        return (*named, *(("context",) if self.context else ()), "patient")
+        return (*named, *self.optional_columns, *(("context",) if self.context else ()), "patient")
 
     @property
     def options(self) -> dict[str, RecipeOption]:
@@ -229,7 +231,10 @@ RECIPES: Mapping[str, RecipeInfo] = {
             "prompt": "Column with the user's question.",
             "completion": "Column with the answer that the model learns.",
             "text": "Column with the text. SFT learns all of it, and the other recipes label it.",
+            "images": "Column with a record's images, as paths or embedded in Parquet. Default: "
+            "image or images. It is read only with recipe.images.",
         },
+        optional_columns={"images": ("messages", "prompt")},
         main_roles=("prompt", "completion"),
         context=("prompt", "text"),
         usual_columns=(
@@ -256,6 +261,23 @@ RECIPES: Mapping[str, RecipeInfo] = {
                 "Default: what the template does by itself.",
                 choices=tuple(THINKING),
                 request="It sets the model's thinking to {} in each prompt.",
+                is_exported=True,
+                is_reported=True,
+            ),
+            "images": RecipeOption(
+                "--images",
+                "flag",
+                5,
+                request="It also reads the images that your records contain, or name within the "
+                "data folder, and the model learns from them.",
+                is_exported=True,
+                is_reported=True,
+            ),
+            "imageSize": RecipeOption(
+                "--image-size",
+                "count",
+                5,
+                request="It works with images of at most {} pixels on each side.",
                 is_exported=True,
                 is_reported=True,
             ),

@@ -11,6 +11,8 @@ MAX_PARTICIPANTS = 50
 BYTES_PER_TOKEN = 3
 """A token has about three bytes or more in most languages."""
 WINDOW = 1024
+IMAGE_SIZE = 512
+"""The `imageSize` of a new manifest, at which SmolVLM makes one tile of an image instead of 17."""
 _SHORTEST, _LONGEST = 256, 4096
 
 
@@ -72,6 +74,7 @@ class SplitResult:
     columns: dict[str, str]
     context: list[str]
     is_plain_text: bool
+    has_images: bool = False
     labels: dict[str, int]
     multi_label: bool
     is_english: bool
@@ -96,6 +99,7 @@ class PreviewRequest:
     is_plain_text: bool
     system_prompt: str | None
     max_new_tokens: int | None
+    has_images: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,6 +12,7 @@ _FILES = (
     *("vocab.json", "vocab.txt", "merges.txt", "tekken.json"),
 )
 _TEMPLATE = "chat_template.jinja"
+_OLD_TEMPLATE = "chat_template.json"
 _SETTINGS = (
     *("special_tokens_map", "model_max_length", "model_input_names"),
     *("padding_side", "truncation_side", "split_special_tokens", "clean_up_tokenization_spaces"),
@@ -30,7 +31,10 @@ def restore_files(base: Path, out: Path) -> None:
     is_added = own_template is None and (out / _TEMPLATE).is_file()
     if original != exported or (template != own_template and not is_added):
         return
-    for name in _FILES if is_added else (*_FILES, _TEMPLATE):
+    # A processor reads its template only from a file of its own.
+    has_processor = (out / "processor_config.json").is_file() or (base / _OLD_TEMPLATE).is_file()
+    keeps_template = is_added or (has_processor and not (base / _TEMPLATE).is_file())
+    for name in _FILES if keeps_template else (*_FILES, _TEMPLATE):
         (out / name).unlink(missing_ok=True)
         if (base / name).is_file():
             shutil.copyfile(base / name, out / name)

@@ -75,6 +75,7 @@ def inspect(consent: Consent, spec: ConsentSpec, *, is_cached: bool = False) -> 
         "labels": command.read_labels(),
         "encoding": encodings[-1] if encodings else None,
         "maps_labels": bool(command.read_label_map()),
+        "has_images": "images" in command.roles,
     }
     stamps = tuple((path, read_stamp(path)) for path in _list_entries(folder))
     return (_read if is_cached else _read.__wrapped__)(json.dumps(request), stamps)

@@ -299,7 +299,7 @@ def _list_recipe_fields(
         is_alternative=True,
     )
     own = give.columns.list_pairs() if give.columns else []
-    for role in command.info.roles:
+    for role in command.roles:
         if role == "patient":
             continue
         names = "\n".join(name for other, name in own if other == role)

@@ -201,6 +201,14 @@ OF_RECIPES = (
         ),
     ),
     Mistake(
+        "images with a privacy budget",
+        with_recipe(data=BY_PATIENT, images=True) | BUDGET,
+        (
+            "spec.recipe.images: does not work with spec.privacy.budget, which covers only text so "
+            "far; remove it",
+        ),
+    ),
+    Mistake(
         "a duration with a privacy budget",
         with_recipe(data=BY_PATIENT, duration="10m") | BUDGET,
         (
@@ -330,7 +338,20 @@ OF_RECIPES = (
                 "plain text; remove one",
             ),
         )
-        for setting, value in (("maxNewTokens", 8), ("shortenPrompts", True))
+        for setting, value in (("maxNewTokens", 8), ("shortenPrompts", True), ("images", True))
+    ),
+    Mistake(
+        "images with packing",
+        with_recipe(images=True, packing=True),
+        (
+            "spec.recipe.images: does not work with packing, because its batches are padded; "
+            "remove packing",
+        ),
+    ),
+    Mistake(
+        "a size for images that are not read",
+        with_recipe(imageSize=512),
+        ("spec.recipe.images: is needed for imageSize and data.columns.images; set it to true",),
     ),
     Mistake(
         "LoRA's settings without adapters",

@@ -2,7 +2,8 @@
 
 For each split, `NAME.values` has the `FIELDS` of one record after another (int32), and `NAME.ends`
 the position at which each field ends (int64). `NAME.patients` has the number of each record's
-person (int64), which says nothing about the person's id. A large corpus has many such pieces.
+person (int64), which says nothing about the person's id. `NAME.images` has the files of the images
+that were embedded in records. A large corpus has many such pieces.
 """
 
 import bisect
@@ -23,11 +24,12 @@ from fedtrain.errors import TryAgain
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
 from fedtrain.recipes.data.encoding import Encoded
+from fedtrain.recipes.data.images import pack_images, unpack_images
 from fedtrain.recipes.data.people import UNKNOWN
 
-FIELDS = ("input_ids", "labels", "lengths", "extra")
+FIELDS = ("input_ids", "labels", "lengths", "extra", "images")
 _OPEN_PIECES = 64
-PARTS = (".values", ".ends", ".patients")
+PARTS = (".values", ".ends", ".patients", ".images")
 
 Append = Callable[[Encoded, int], None]
 """Takes a record and the number of its person."""
@@ -36,8 +38,8 @@ Append = Callable[[Encoded, int], None]
 class TokenDataset:
     """A map-style data set of `{"input_ids": [...], "labels": [...]}`.
 
-    A record of several rows has them one after another, and their `lengths`. `extra` is there if
-    the recipe stored any.
+    A record of several rows has them one after another, and their `lengths`. `extra` and `images`
+    are there if the recipe stored any.
     """
 
     longest: tuple[int, int] | None = None
@@ -56,13 +58,15 @@ class TokenDataset:
     def __len__(self) -> int:
         return len(self._patients)
 
-    def __getitem__(self, index: int) -> dict[str, list[int]]:
+    def __getitem__(self, index: int) -> dict[str, Any]:
         first = range(len(self))[index] * len(FIELDS)
         start, record = self._ends[first - 1] if first else 0, {}
         for name, end in zip(FIELDS, self._ends[first : first + len(FIELDS)], strict=True):
             if end > start:
                 record[name] = self._values[start:end].tolist()
             start = end
+        if "images" in record:
+            record["images"] = unpack_images(record["images"], self.stem.with_suffix(".images"))
         return record
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -85,7 +89,7 @@ class PiecedDataset(TokenDataset):
     def __len__(self) -> int:
         return self._starts[-1]
 
-    def __getitem__(self, index: int) -> dict[str, list[int]]:
+    def __getitem__(self, index: int) -> dict[str, Any]:
         index = range(len(self))[index]
         at = bisect.bisect(self._starts, index) - 1
         try:
@@ -116,12 +120,13 @@ def write_tokens(stem: Path) -> Iterator[Append]:
     """Yield a function that appends a record to the files of `TokenDataset(stem)`."""
     with contextlib.ExitStack() as stack:
         files = [stack.enter_context(stem.with_suffix(part).open("wb")) for part in PARTS]
-        values, ends, patients = files
+        values, ends, patients, images = files
 
         def append(record: Encoded, person: int) -> None:
             ids, labels = [row.ids for row in record.rows], [row.labels for row in record.rows]
             lengths = list(map(len, ids)) if len(ids) > 1 else []
-            for parts in (ids, labels, [lengths], [record.extra]):
+            described = pack_images(record.images, images)
+            for parts in (ids, labels, [lengths], [record.extra], [described]):
                 values.writelines(np.asarray(part, np.int32).tobytes() for part in parts)
                 ends.write(np.int64(values.tell() // 4).tobytes())
             patients.write(np.int64(person).tobytes())

@@ -47,6 +47,7 @@ class Columns:
         unread: See `Reader.unread_formats`.
         whole_rows: Whether the readers also keep all other columns, in `Record.whole`.
         has_long_texts: See `Reader.has_long_texts`.
+        image_roles: See `Reader.image_roles`. If the first is named, no other is read.
     """
 
     def __init__(
@@ -59,13 +60,17 @@ class Columns:
         unread: str = "",
         whole_rows: bool = False,
         has_long_texts: bool = False,
+        image_roles: Sequence[str] = (),
     ) -> None:
         self._flatten, self._unread, self.whole_rows = flatten, unread, whole_rows
         self.context_roles = [f"context {number}" for number, _ in enumerate(context, 1)]
         self._mapping = {**mapping, **dict(zip(self.context_roles, context, strict=True))}
-        self._further = [*self.context_roles, *({"patient"} & set(mapping))]
+        named_images = [role for role in image_roles if role in mapping]
+        self.image_roles = named_images or list(image_roles)
+        self._may_be_absent = [*self.context_roles, *named_images]
+        self._further = [*self._may_be_absent, *({"patient"} & set(mapping))]
         self._paths = [normalize_name(name) for name in self._mapping.values() if "." in name]
-        named = set(mapping) - {"patient"}
+        named = set(mapping) - {"patient", *image_roles}
         self._shapes = [shape for shape in shapes if named <= set(shape[0])]
         if context:
             self._shapes = [s for s in self._shapes if set(s[0]) & set(CONTEXT_FOLLOWS)]
@@ -105,8 +110,8 @@ class Columns:
         return flat
 
     def match_keys(self, record: Mapping[str, object]) -> dict[str, str] | None:
-        """Like `match`, for a JSON record, which may leave out a context that is empty."""
-        return self.match([*record, *map(self.name, self.context_roles)])
+        """Like `match`, for a JSON record, which may leave out an empty context or its images."""
+        return self.match([*record, *map(self.name, self._may_be_absent)])
 
     def is_export(self, names: Sequence[str]) -> bool:
         """Whether a header is that of an annotation tool, so that its rows need `pick_row`."""
@@ -134,6 +139,7 @@ class Columns:
                 # Whoever names the columns gets only those, since a column `system` in a
                 # hospital's table is more likely about organs than about prompts.
                 extra = [] if set(required) & set(self._mapping) else list(optional)
+                extra += self.image_roles
                 if "patient" in present:
                     extra.append("patient")
                 taken = {*found, *found.values()}

@@ -32,6 +32,7 @@ class Counts:
     windowed: int = 0
     windows: int = 0
     held_out: int = 0
+    images: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
     left_out: Counter[str] = field(default_factory=Counter)
     """Those of `skipped` that are not damaged, but rejected or not annotated."""
@@ -47,6 +48,7 @@ class Counts:
     def add(self, record: Encoded) -> None:
         self.used += 1
         self.cut += record.was_cut
+        self.images += len(record.images)
         self.incomplete += record.was_cut or record.was_shortened
         if record.is_windowed:
             self.windowed += 1
@@ -98,6 +100,8 @@ class Counts:
             f"{self.source}: read {self.read} records from {files}, "
             f"skipped {self.skipped.total()}, cut {self.cut} at maxLength {max_length}"
         )
+        if self.images:
+            summary += f", used {self.images} images"
         if self.held_out:
             summary += f", held out {self.held_out}"
         if self.windowed:

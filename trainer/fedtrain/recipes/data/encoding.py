@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 from numpy.typing import NDArray
 
 from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.data.reader import Reader, Values
 
 IGNORED = -100
@@ -42,6 +43,7 @@ class Encoded:
         was_shortened: Whether the middle of its prompt is missing.
         is_windowed: Whether the rows are windows of a long text, of which each becomes a record.
         extra: Numbers for the recipe's own evaluation, which the model does not get.
+        images: The images whose tokens are in the rows, in their order.
         remarks: What the log should count, each completing "the record ..." without quoting it.
             A `Caution` among them becomes a warning.
         test_remarks: More of them, which count only for a test record.
@@ -57,6 +59,7 @@ class Encoded:
     was_shortened: bool = False
     is_windowed: bool = False
     extra: Integers = ()
+    images: Sequence[Image] = ()
     remarks: Sequence[str] = ()
     test_remarks: Sequence[str] = ()
     owner_remarks: Sequence[str] = ()
@@ -75,6 +78,8 @@ class Encoded:
             record["lengths"] = [len(row.ids) for row in self.rows]
         if len(self.extra):
             record["extra"] = list(self.extra)
+        if self.images:
+            record["images"] = list(self.images)
         return record
 
 

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path, PurePosixPath
 
 from fedtrain.errors import DataError
+from fedtrain.recipes.data import images
 from fedtrain.recipes.data.formats import Layout, check_format, is_brat
 from fedtrain.recipes.data.record_types import Location, unreadable_error
 
@@ -12,12 +13,18 @@ IGNORED_NAMES = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found
 
 
 def find_files(
-    folder: Path, patterns: Iterable[str], field: str, layouts: Collection[Layout]
+    folder: Path,
+    patterns: Iterable[str],
+    field: str,
+    layouts: Collection[Layout],
+    *,
+    skips_images: bool = False,
 ) -> list[str]:
     """Return the sorted names, relative to `folder`, of the files that `patterns` match.
 
     A folder stands for all files below it. `field` names the patterns in errors, and a file
-    must have one of `layouts`.
+    must have one of `layouts`. With `skips_images`, the images that lie among the records' files
+    are not returned.
     """
     names: set[str] = set()
     for pattern in patterns:
@@ -35,6 +42,7 @@ def find_files(
                 _is_ignored(p) for p in match.relative_to(folder).parts if p not in pure.parts
             )
             for path in _walk(match)
+            if not (skips_images and path.suffix.lower() in images.EXTENSIONS)
         }
         if not found:
             remedy = "every pattern must match at every participant; train.* matches any format"

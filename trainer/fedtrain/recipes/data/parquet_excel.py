@@ -72,11 +72,12 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
             is_export = columns.is_export(header)
             pick = partial(_pick_export, columns) if is_export else partial(_pick, columns, names)
             wanted = None if columns.whole_rows or is_export else list(set(names.values()))
-            batches = file.iter_batches(64, columns=wanted, use_threads=False)
+            size = 4 if names.keys() & {*columns.image_roles} else 64
+            batches = file.iter_batches(size, columns=wanted, use_threads=False)
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
                 values = row if isinstance(row, UnusableRecord) else try_record(pick, row)
                 if columns.whole_rows and not isinstance(row, UnusableRecord):
-                    whole = WholeRow(list(row), list(row.values()))
+                    whole = WholeRow(list(row), list(map(_name_embedded, row.values())))
                     yield Record(rows.at(number), values, header, whole=whole)
                 elif isinstance(values, UnusableRecord) or any(values.values()):
                     yield Record(rows.at(number), values, header)
@@ -84,6 +85,14 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
         raise unreadable_error(
             location, f"the file is not valid Parquet ({type(error).__name__})"
         ) from None
+
+
+def _name_embedded(cell: object) -> object:
+    """A cell without the bytes of the files that `datasets` has embedded in it."""
+    if isinstance(cell, list):
+        return list(map(_name_embedded, cell))
+    is_file = isinstance(cell, dict) and cell.keys() == {"bytes", "path"}
+    return cell["path"] if isinstance(cell, dict) and is_file else cell
 
 
 def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
@@ -101,7 +110,9 @@ def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
 def _pick(
     columns: Columns, names: Mapping[str, str], row: Mapping[str, object]
 ) -> dict[str, object]:
-    return _limit_size({role: stringify(row[name]) for role, name in names.items()}, columns)
+    images = {role: row[name] for role, name in names.items() if role in columns.image_roles}
+    texts = {role: stringify(row[name]) for role, name in names.items() if role not in images}
+    return _limit_size(texts, columns) | images
 
 
 def _limit_size(values: dict[str, object], columns: Columns) -> dict[str, object]:

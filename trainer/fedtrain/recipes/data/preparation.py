@@ -1,6 +1,7 @@
 """Reads, tokenizes and caches a participant's records."""
 
 import contextlib
+import functools
 import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,6 +20,7 @@ from fedtrain.recipes.data.copies import describe_copies
 from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.file_digests import ALGORITHM, hash_files
 from fedtrain.recipes.data.files import find_files
+from fedtrain.recipes.data.images import hash_folder
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
 from fedtrain.recipes.data.pieces import PIECE_BYTES, Corpus, Group, group_files
@@ -114,10 +116,14 @@ def _prepare(
     if options.private:
         encoder.rehearse()
     tokenizing = TokenizePass(folder, options, encoder)
+    reads_images = bool(encoder.reader.image_roles)
+    find = functools.partial(
+        find_files, folder, layouts=encoder.reader.layouts, skips_images=reads_images
+    )
     with _reading(folder):
-        test_files = find_files(folder, options.test_files, TEST_FILES, encoder.reader.layouts)
+        test_files = find(options.test_files, TEST_FILES)
         tested = {(folder / name).resolve() for name in test_files}
-        files = find_files(folder, options.files, FILES, encoder.reader.layouts)
+        files = find(options.files, FILES)
         files = [name for name in files if (folder / name).resolve() not in tested]
     if options.files and not files:
         raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
@@ -134,7 +140,8 @@ def _prepare(
         def name_entries() -> list[str]:
             with _reading(folder):
                 digests.update(hash_files(folder, names, home / "digests.json"))
-            return [_name_entry(settings, group.names, digests) for group in groups]
+                images = hash_folder(folder, home / "images.json") if reads_images else ""
+            return [_name_entry(settings + images, group.names, digests) for group in groups]
 
         report = Report(source, len(names), options, encoder, tokenizing.columns)
         entries = stack.enter_context(open_entries(home, name_entries))

@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
@@ -10,6 +10,7 @@ from fedtrain.errors import DataError
 from fedtrain.recipes.data.columns import Columns, Shape
 from fedtrain.recipes.data.file_reader import FileReader
 from fedtrain.recipes.data.formats import COMMON_LAYOUTS, Layout
+from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import Location, Record
 from fedtrain.recipes.settings import Settings
@@ -39,6 +40,8 @@ class Content:
     size: int = 0
     """The length in UTF-8 of all that a language model reads of it."""
     remarks: Sequence[str] = ()
+    images: Mapping[str, Image] = field(default_factory=dict)
+    """The files that `values` names."""
 
 
 class Reader(ABC, Generic[S, Example]):
@@ -52,6 +55,9 @@ class Reader(ABC, Generic[S, Example]):
 
     truth_roles: Collection[str] = ()
     """The roles with a record's true result, which a file to predict for may lack."""
+
+    image_roles: Sequence[str] = ()
+    """The roles with images, which go with any shape, and which any record may lack."""
 
     layouts: Collection[Layout] = COMMON_LAYOUTS
     """The formats that `read_file` knows."""
@@ -68,6 +74,11 @@ class Reader(ABC, Generic[S, Example]):
     def __init__(self, options: DataOptions, settings: S) -> None:
         self.options, self.settings = options, settings
         self.files = self.files_class(options)
+
+    @classmethod
+    def specialize(cls, settings: S) -> "type[Reader[S, Example]]":
+        """The class that reads with these settings, if some need a subclass."""
+        return cls
 
     @abstractmethod
     def read(self, values: Values, columns: Columns, unread: Sequence[str] = ()) -> Example:
@@ -128,6 +139,7 @@ class Reader(ABC, Generic[S, Example]):
             self.options.context,
             unread=self.unread_formats,
             has_long_texts=self.has_long_texts,
+            image_roles=self.image_roles,
         )
 
     def copy(self, options: DataOptions | None = None, **settings: Any) -> Self:

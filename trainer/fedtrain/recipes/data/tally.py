@@ -101,6 +101,9 @@ class Report:
             lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
         if options.for_owner and options.counts_without_ids:
             lines += self._columns.warn_of_unused_ids()
+        if self._encoder.reader.image_roles and not counts.images:
+            remedy = "if they are in a column, name it in recipe.data.columns.images"
+            lines.append(warn(self._source, f"no record has an image; {remedy}"))
         if options.hold_out and not counts.held_out:
             lines.append(self._explain_no_tests())
         return lines, quotes

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ from fedtrain.recipes.data.copies import write_hashes
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.holdout import is_held_out
+from fedtrain.recipes.data.images import BadImage, SharedImages
 from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import (
@@ -57,10 +58,11 @@ class TokenizePass:
 
     @property
     def needs_single_pass(self) -> bool:
-        """Whether people are numbered or labels are compared, across all records."""
+        """Whether people are numbered, or labels or images are compared, across all records."""
         options = self._options
         has_people = options.one_record_per_patient or "patient" in options.columns
-        return has_people or options.private or bool(self._reader.label_names)
+        splits_images = bool(options.hold_out and self._reader.image_roles)
+        return has_people or options.private or splits_images or bool(self._reader.label_names)
 
     def read(self, names: Sequence[str], notes: list[str]) -> Iterator[tuple[str, Record]]:
         """Each record with the name of its file. `notes` gets what the log should say of those."""
@@ -81,6 +83,7 @@ class TokenizePass:
         known, unknown = people.People(names), UnknownLabels()
         report = ColumnReport(self.columns, self._reader.advise, for_owner=self._options.for_owner)
         contents = ContentReport(source, self._encoder)
+        sides = SharedImages[bool]()
         with (
             write_tokens(piece / "kept") as keep,
             write_tokens(piece / "held") as hold_out,
@@ -91,6 +94,10 @@ class TokenizePass:
                 report.add(record)
                 tally.has_columns |= not isinstance(record.values, UnusableRecord)
                 found = self._try_to_encode(record)
+                if isinstance(found, _Encoded) and found.record.images and self._options.hold_out:
+                    found = try_record(_keep_images_together, found, sides)
+                if isinstance(found, BadImage) and len(tally.quoting.remarks) < MAX_NAMES:
+                    tally.quoting.remark(record.location, [Caution(found.detail)])
                 is_left_out = isinstance(found, LeftOut)
                 tally.only_left_out[name] = is_left_out and tally.only_left_out.get(name, True)
                 if isinstance(found, UnusableRecord):
@@ -153,6 +160,8 @@ class TokenizePass:
         record = self._encoder.encode_record(join_context(values, columns), columns, unread)
         person, share = self._read_person(values), self._options.hold_out
         key = record.key if document is None else document.digest
+        if record.images:  # The side then depends on neither the order nor the questions.
+            key = record.images[0].digest
         return _Encoded(record, person, bool(share) and is_held_out(key, person, share))
 
     def _read_person(self, values: Mapping[str, object]) -> str | None:
@@ -168,6 +177,15 @@ class TokenizePass:
         if options.private and people.is_placeholder(person):
             raise UnusableRecord(f"{column} has a placeholder instead of an id")
         return person
+
+
+def _keep_images_together(found: _Encoded, sides: SharedImages[bool]) -> _Encoded:
+    """A record without a person follows the earlier ones that have any of its images."""
+    earlier = sides.find(found.record.images)
+    if earlier is not None and found.person is None:
+        found = replace(found, is_held_out=earlier)
+    sides.add(found.record.images, found.is_held_out)
+    return found
 
 
 def _count(tally: Tally, found: _Encoded, location: Location, *, is_test: bool) -> None:

@@ -12,6 +12,7 @@ To change how today's recipes read, order, batch or answer records, raise `READI
 
 from typing import Any
 
+from fedtrain.errors import ContractError
 from fedtrain.recipes.legacy import v0_3, v0_4, v0_5
 from fedtrain.recipes.training.recipe import Recipe
 
@@ -21,6 +22,9 @@ _RELEASES = {3: v0_5, 2: v0_4, 1: v0_3}
 
 def restore_behavior(kind: type[Recipe[Any]], reading: int) -> type[Recipe[Any]]:
     """A subclass of the recipe with the parts of the release that wrote `reading`."""
+    if kind.reader_class.image_roles:
+        problem = "the initial model was made by a version before 0.6.0, which reads no images"
+        raise ContractError("BadRecipe", f"recipe.images: {problem}; upgrade the coordinator")
     recipe, parts = kind.reader_class.settings_class.recipe, dict[str, Any]()
     for number, release in _RELEASES.items():
         if reading <= number:

@@ -5,12 +5,12 @@ import signal
 import sys
 
 from fedtrain.common import installation
-from fedtrain.common.short_process import exit_quickly, import_quickly
+from fedtrain.common.short_process import UNUSED, exit_quickly, import_quickly
 
 if __name__ == "__main__":
     try:
         with installation.guard("predict"), exit_quickly():
-            with import_quickly():
+            with import_quickly(UNUSED):  # The model may need torchvision.
                 from fedtrain.recipes.prediction.program import main
             if code := main():
                 sys.exit(code)

@@ -25,6 +25,7 @@ from fedtrain.recipes.data import DataOptions, Encoded, remedies
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
 from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.images import explain_to_owner
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
 from fedtrain.recipes.data.values import join_context
 from fedtrain.recipes.prediction import rows
@@ -138,7 +139,7 @@ def predict_file(predictor: Predictor, path: Path, out: TextIO) -> None:
                 writer.write(record, [*next(results), None])
             else:
                 where = "" if record.whole else f"{record.location}: "
-                writer.write(record, [*(None for _ in own[1:]), f"{where}{case}"])
+                writer.write(record, [*(None for _ in own[1:]), where + explain_to_owner(case)])
         out.flush()
     for line in case_reader.describe(reader.options.max_length):
         log(line)

@@ -20,7 +20,14 @@ class InputColumns(Columns):
         options, shapes = reader.options, reader.shapes
         if reader.settings.info.generates:  # A plain text, which is learned whole, asks nothing.
             shapes = [shape for shape in shapes if "text" not in shape[0]]
-        super().__init__(options.columns, shapes, reader.flatten, options.context, whole_rows=True)
+        super().__init__(
+            options.columns,
+            shapes,
+            reader.flatten,
+            options.context,
+            whole_rows=True,
+            image_roles=reader.image_roles,
+        )
         bare = {
             tuple(role for role in needed if role not in reader.truth_roles): optional
             for needed, optional in self._shapes

@@ -29,7 +29,7 @@ from fedtrain.recipes.sft.reader import ExampleReader
 from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.shortening import shorten_prompts
 from fedtrain.recipes.sft.tokens import Answer, ChatTokenizer
-from fedtrain.recipes.sft.turns import Example, Turn, add_system_prompt
+from fedtrain.recipes.sft.turns import Example, Turn, add_system_prompt, list_images
 
 _EXTRA_LAYOUT = 2
 """Changes with `pack_extra`, so that no older token cache is reused."""
@@ -137,7 +137,7 @@ class ExampleEncoder(Encoder[ExampleReader, Example]):
     def _encode_conversation(self, turns: tuple[Turn, ...]) -> Encoded:
         whole = add_system_prompt(turns, self._system_prompt)
         kept: Example = whole
-        if self._shorten:
+        if self._shortens(whole):
             limit = self.options.max_length
             measure = self._pairs.encode_prompt if self._pairs else self._chat.encode
             kept = shorten_prompts(whole, self.tokenizer, measure, limit)
@@ -152,16 +152,21 @@ class ExampleEncoder(Encoder[ExampleReader, Example]):
         is_whole = self._pairs and rows[0].labels[-1] == self.tokenizer.eos_token_id
         if was_cut and not is_whole:
             remarks.append("lost the end of its answer")
+        digests = [image.digest for image in list_images(turns)]
         return Encoded(
             rows=rows,
-            key=json.dumps([turn.content for turn in turns if turn.role != "system"]),
-            content=[part for turn in turns for part in _list_content(turn)],
+            key=json.dumps([turn.content for turn in turns if turn.role != "system"] + digests),
+            content=[part for turn in turns for part in _list_content(turn)] + digests,
             was_cut=was_cut,
             was_shortened=kept != whole,
             extra=pack_extra(question, calls, was_cut=was_cut and not is_whole),
             remarks=remarks,
             test_remarks=self._check_length(question.expected) if question else (),
         )
+
+    def _shortens(self, turns: Example) -> bool:
+        """Leaving out the middle of a prompt could lose the place of an image."""
+        return self._shorten and not isinstance(turns, str) and not list_images(turns)
 
     def tokenize_turns(self, turns: Example) -> tuple[list[Row], bool, list[CallSpan]]:
         """Also returns the calls to score."""
@@ -185,7 +190,7 @@ class ExampleEncoder(Encoder[ExampleReader, Example]):
 
     def _find_question(self, whole: Example, kept: Example, rows: list[Row]) -> Question | None:
         # What a causal model keeps for training depends on the answer, which is unknown in use.
-        if self._shorten and not self._pairs:
+        if self._shortens(whole) and not self._pairs:
             return find_question(whole, self._shorten_question, self._write_expected)
 
         def encode_prompt(own: Example) -> list[int]:

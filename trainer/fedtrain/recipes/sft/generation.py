@@ -47,7 +47,7 @@ class Generator:
         self._stops = set(list_stops(model))
         self._has_encoder = bool(model.config.is_encoder_decoder)
         base = model.get_base_model() if hasattr(model, "get_base_model") else model
-        self._arguments = inspect.signature(base.forward).parameters
+        self._arguments = list(inspect.signature(base.forward).parameters)
 
     @torch.no_grad()
     def generate(
@@ -105,7 +105,7 @@ class Generator:
 
     def _decode(self, prompts: Sequence[Ids]) -> list[list[int]]:
         answers: list[list[int]] = [[] for _ in prompts]
-        rows, inputs = list(range(len(prompts))), self._begin(prompts or [[0]])
+        rows, inputs = list(range(len(prompts))), self.begin(prompts or [[0]])
         room = self._find_room(inputs["input_ids"].shape[1])
         options = {"logits_to_keep": 1} if "logits_to_keep" in self._arguments else {}
         while True:
@@ -123,7 +123,8 @@ class Generator:
                 return [list(takewhile(lambda id_: id_ not in self._stops, a)) for a in answers]
             inputs = self._advance(inputs, output, chosen, kept) if rows else self._idle(output)
 
-    def _begin(self, prompts: Sequence[Ids]) -> Inputs:
+    def begin(self, prompts: Sequence[Ids]) -> Inputs:
+        """The inputs of a batch's first pass."""
         width = max(map(len, prompts))
 
         def pad(row: Ids) -> list[int]:
@@ -157,7 +158,7 @@ class Generator:
 
     def _idle(self, output: Any) -> Inputs:
         """The smallest inputs that run the same layers as the ranks which are still decoding."""
-        inputs = self._begin([[0]])
+        inputs = self.begin([[0]])
         if self._has_encoder:
             inputs["encoder_outputs"] = BaseModelOutput(output.encoder_last_hidden_state[:1, :1])
         return inputs

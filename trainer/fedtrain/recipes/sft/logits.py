@@ -17,7 +17,7 @@ from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.loading import get_compute_dtype
 
-_INPUTS = {"input_ids", "attention_mask", "position_ids", "decoder_input_ids", "cache"}
+_NOT_INPUTS = {"labels", "targets"}
 
 Criterion = Callable[[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]
 """A function like `score_logits`."""
@@ -53,7 +53,7 @@ def score_logits(logits: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Ten
 
 
 def select_inputs(batch: Batch) -> Batch:
-    return {name: batch[name] for name in batch.keys() & _INPUTS}
+    return {name: batch[name] for name in batch.keys() - _NOT_INPUTS}
 
 
 def find_targets(batch: Batch) -> torch.Tensor:

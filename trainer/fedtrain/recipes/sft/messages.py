@@ -40,6 +40,7 @@ class MessageReader:
 
     speakers = SPEAKERS
     calls = CallReader()
+    part_keys: Sequence[str] = ("type",)
 
     def read_turns(self, value: object, what: str) -> list[Turn]:
         """The turns in a column."""
@@ -72,7 +73,9 @@ class MessageReader:
             content = read_content(message, what, required=False)
             return replace(turn, content=content, call_id=read("tool call id"), name=read("name"))
         if role != "assistant":
-            return replace(turn, content=read_content(message, what, required=role == "user"))
+            if role == "user":
+                return self.read_question(turn, message, what)
+            return replace(turn, content=read_content(message, what, required=False))
         if speaker == "function_call":  # ShareGPT has the call in place of the text.
             written = parse_exactly(read_content(message, what), what)
             content, (calls, unread) = "", self.calls.read_calls(written, what)
@@ -85,6 +88,10 @@ class MessageReader:
         turn = replace(turn, learned=learned, ignored=(*turn.ignored, *unclear, *unread))
         return replace(turn, content=content, reasoning=reasoning, calls=calls)
 
+    def read_question(self, turn: Turn, message: Members, what: str) -> Turn:
+        """The user's `turn` with its content."""
+        return replace(turn, content=read_content(message, what))
+
     def list_unread(self, message: Members, speaker: str, role: str) -> Iterator[str]:
         """The keys of a message and of its parts whose content is lost."""
         read = (*MESSAGE_KEYS, *RESULT_KEYS) if role == "tool" else MESSAGE_KEYS
@@ -95,7 +102,7 @@ class MessageReader:
                 synonyms.append(CALLS)
         yield from list_unread(message, read, *synonyms)
         for part in list_parts(message.get("content") or message.get("value")):
-            yield from list_unread(part, ["type"], PART_TEXT)
+            yield from list_unread(part, self.part_keys, PART_TEXT)
 
     def is_message(self, value: object) -> bool:
         """Other data has such keys too, as in {"role": "nurse"} or {"from": 1, "value": 2}."""
@@ -144,7 +151,8 @@ def read_content(message: Members, what: str, *, required: bool = True) -> str:
     content = message.get("content") or message.get("value")
     if isinstance(content, list):
         if not all(isinstance(part, dict) and part.get("type") == "text" for part in content):
-            raise UnusableRecord(f"{what} has parts that are not text")
+            remedy = "images are read with recipe.images, and only from the user"
+            raise UnusableRecord(f"{what} has parts that are not text; {remedy}")
         content = "".join(read_text(p.get("text") or p.get("value"), what) for p in content)
     return read_text(content, what, required=required)
 

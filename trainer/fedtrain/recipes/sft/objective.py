@@ -50,10 +50,10 @@ class NextTokenObjective(Objective):
         if self._head is not None and not is_cpu:
             self._pieces = plan_pieces(model, self._head)
         # A private pass on the CPU relies on the mask, see `BatchInvariance`.
-        self._needs_mask = has_encoder or is_cpu or needs_mask(model)
+        self._needs_mask = has_encoder or is_cpu or recipe.settings.images or needs_mask(model)
         prefix = find_prefix(recipe.tokenizer, recipe.settings.system_prompt)
         # Sharing joins records into one row, in which a NaN would reach other people's scores.
-        if not recipe.context.has_budget:
+        if not recipe.context.has_budget and not recipe.settings.images:
             self._shared = plan_sharing(model, prefix)
         if recipe.settings.cache_prefix and can_cache(model, prefix, recipe.settings):
             self.cached_prefix = prefix

@@ -6,9 +6,10 @@ three numbers for each call, and then any question.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from fedtrain.recipes.data import IGNORED, Row
+from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.calls import CallSpan
 from fedtrain.recipes.sft.turns import Example, Turn
@@ -20,6 +21,13 @@ class Question:
 
     prompt: Sequence[int]
     expected: str
+
+
+class Prompt(NamedTuple):
+    """What is given to the model. Its tokens stand for the first of `images`, or for all."""
+
+    ids: tuple[int, ...]
+    images: tuple[Image, ...]
 
 
 def find_question(
@@ -84,3 +92,7 @@ def _find_end_of_calls(record: Mapping[str, Any]) -> int:
 def read_question(record: Mapping[str, Any]) -> Question:
     length, *values = record["extra"][_find_end_of_calls(record) :]
     return Question(values[:length], "".join(map(chr, values[length:])))
+
+
+def read_prompt(record: Mapping[str, Any]) -> Prompt:
+    return Prompt(tuple(read_question(record).prompt), tuple(record.get("images", ())))

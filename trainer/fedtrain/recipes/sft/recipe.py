@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from transformers import AutoConfig
 from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
 
+from fedtrain.errors import ContractError
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.encoder_decoder import check_encoder_decoder
 from fedtrain.recipes.sft.model_class import choose_class, list_trained_classes
@@ -33,12 +34,23 @@ _KIND = "a causal language model or an encoder-decoder model"
 class SFT(Recipe[SFTSettings]):
     reader_class = ExampleReader
     encoder_class = ExampleEncoder
-    objective_class = NextTokenObjective
+    objective_class: ClassVar[type[NextTokenObjective]] = NextTokenObjective
     scorer_class = AnswerScorer
 
     objective: NextTokenObjective
     has_encoder: bool
-    _stops: Sequence[int]
+    stops: Sequence[int]
+
+    @classmethod
+    def specialize(cls, settings: SFTSettings) -> type[Recipe[SFTSettings]]:
+        if settings.images:
+            from fedtrain.recipes.sft.images.recipe import ImageSFT  # only this needs Pillow
+
+            return ImageSFT
+        if "images" in dict(settings.columns):
+            message = "recipe.data.columns.images is read only with recipe.images; set that too"
+            raise ContractError("BadRecipe", message)
+        return cls
 
     def load_model(self, folder: Path, *, rank: int | None, bf16: bool) -> tuple[Any, Any]:
         settings, context = self.settings, self.context
@@ -62,16 +74,21 @@ class SFT(Recipe[SFTSettings]):
             raise unsupported_error(f"has no weights for {min(missing)}", _KIND)
         check_tokenizer(tokenizer)
         self._exported_tokenizer = tokenizer  # A later training may choose another `thinking`.
+        tokenizer = self.complete_model(folder, model, tokenizer)
         tokenizer = apply_thinking(tokenizer, settings.thinking, has_encoder=has_encoder)
-        self._stops = find_stops(model, tokenizer)
+        self.stops = find_stops(model, tokenizer)
         export_eos(model, tokenizer)
         if rank is None:
             return model, tokenizer
         if has_encoder:
             return add_lora(model, settings, context, rank, "SEQ_2_SEQ_LM"), tokenizer
-        rows = choose_trained_rows(model, tokenizer, settings, context, self._stops)
+        rows = choose_trained_rows(model, tokenizer, settings, context, self.stops)
         model = add_lora(model, settings, context, rank, "CAUSAL_LM", trainable_token_indices=rows)
         return model, tokenizer
+
+    def complete_model(self, folder: Path, model: Any, tokenizer: Any) -> Any:
+        """Prepare a model that was just loaded, and return the tokenizer to train with."""
+        return tokenizer
 
     def choose_model_class(self, config: Any) -> Any:
         return choose_class(config, list_trained_classes(self.context))
@@ -80,11 +97,11 @@ class SFT(Recipe[SFTSettings]):
         tokenizer = self._exported_tokenizer
         if self.has_encoder:
             return tokenizer, {}
-        return tokenizer, create_serving_files(tokenizer, self._stops, self.context)
+        return tokenizer, create_serving_files(tokenizer, self.stops, self.context)
 
     def create_encoder(self, reader: ExampleReader) -> ExampleEncoder:
         return self.encoder_class(
-            reader, self.tokenizer, self._stops, separate_answers=self.has_encoder
+            reader, self.tokenizer, self.stops, separate_answers=self.has_encoder
         )
 
 

@@ -17,7 +17,15 @@ from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.sft.calls import count_right
 from fedtrain.recipes.sft.generation import Generator
 from fedtrain.recipes.sft.objective import sum_by_row
-from fedtrain.recipes.sft.questions import Question, has_question, is_cut, read_calls, read_question
+from fedtrain.recipes.sft.questions import (
+    Prompt,
+    Question,
+    has_question,
+    is_cut,
+    read_calls,
+    read_prompt,
+    read_question,
+)
 from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.template import ChatTemplate, Frame
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts, count_answer
@@ -84,10 +92,9 @@ class AnswerScorer(Scorer):
     def count_records(self, runner: ModelRunner, records: Sequence[Record]) -> Totals:
         totals = super().count_records(runner, records)
         if self._limit is not None:
-            questions = [read_question(record) for record in records]
-            answers = self._generate(runner, [question.prompt for question in questions])
-            for question, ids in zip(questions, answers, strict=True):
-                self._count_answer(totals, question, ids)
+            answers = self._generate(runner, list(map(read_prompt, records)))
+            for record, ids in zip(records, answers, strict=True):
+                self._count_answer(totals, read_question(record), ids)
         return totals
 
     def summarize(self, totals: Totals, samples: int) -> dict[str, Any]:
@@ -121,16 +128,14 @@ class AnswerScorer(Scorer):
     ) -> Iterator[Sequence[object]]:
         """A prompt that is both asked and tested is answered only once."""
         assert self._limit is not None, "predict always has a limit"
-        asked = [tuple(read_question(case.asked.to_record()).prompt) for case in cases]
+        asked = [read_prompt(case.asked.to_record()) for case in cases]
         tested = [case.tested.to_record() for case in cases if case.tested]
         tested = [record for record in tested if has_question(record)]
-        questions = [read_question(record) for record in tested]
-        prompts = list(dict.fromkeys([*asked, *(tuple(one.prompt) for one in questions)]))
+        prompts = list(dict.fromkeys([*asked, *map(read_prompt, tested)]))
         answers = dict(zip(prompts, self._generate(runner, prompts), strict=True))
-        outputs = runner.predict(tested)
-        for record, question, own in zip(tested, questions, outputs, strict=True):
-            self.count(totals, record, own)
-            self._count_answer(totals, question, answers[tuple(question.prompt)])
+        for record, outputs in zip(tested, runner.predict(tested), strict=True):
+            self.count(totals, record, outputs)
+            self._count_answer(totals, read_question(record), answers[read_prompt(record)])
         totals["scored"] += len(tested)
         for prompt in asked:
             text = self._replies.decode(answers[prompt])
@@ -153,19 +158,28 @@ class AnswerScorer(Scorer):
             return bos
         return None
 
-    def _generate(self, runner: ModelRunner, prompts: Sequence[Sequence[int]]) -> list[list[int]]:
+    def generate(
+        self, prompts: Sequence[Prompt], *, tokens: int, size: int | None
+    ) -> list[list[int]]:
         """The tokens of each prompt's answer; collective if the model is sharded."""
+        return self._generator.generate([one.ids for one in prompts], tokens=tokens, size=size)
+
+    def show_prompt(self, ids: Sequence[int]) -> str:
+        text: str = self.recipe.tokenizer.decode(ids)
+        return text
+
+    def _generate(self, runner: ModelRunner, prompts: Sequence[Prompt]) -> list[list[int]]:
         limits = runner.micro_batches
         tokens = _CPU_TOKENS if runner.device.type == "cpu" else limits.tokens
         with runner.autocast():
-            return self._generator.generate(prompts, tokens=tokens, size=limits.size)
+            return self.generate(prompts, tokens=tokens, size=limits.size)
 
     def _count_answer(self, totals: Totals, question: Question, ids: Sequence[int]) -> None:
         tokenizer, answer = self.recipe.tokenizer, self._replies.decode(ids)
         expected = self._frame.find_reply(question.expected, is_generated=False)
         expected = expected.removesuffix(tokenizer.eos_token).strip()
         if len(self._samples) < _SAMPLES:
-            self._samples.append(Sample(tokenizer.decode(question.prompt), expected, answer))
+            self._samples.append(Sample(self.show_prompt(question.prompt), expected, answer))
         totals["overlaps"] += np.array(count_answer(answer, expected), np.float64)
         totals["empty answers"] += not answer
 
@@ -191,7 +205,10 @@ class AnswerScorer(Scorer):
 
 
 def _hash_record(record: Record) -> bytes:
-    return blake3(np.array([*record["input_ids"], *record["labels"]], "<i4").tobytes()).digest(8)
+    digest = blake3(np.array([*record["input_ids"], *record["labels"]], "<i4").tobytes())
+    for image in record.get("images", ()):
+        digest.update(image.digest.encode())
+    return digest.digest(8)
 
 
 def _describe_empty(count: int, total: int) -> str:

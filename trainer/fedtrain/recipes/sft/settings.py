@@ -15,3 +15,5 @@ class SFTSettings(Settings):
     max_new_tokens: int | None
     max_test_records: int | None
     cache_prefix: bool
+    images: bool
+    image_size: int | None

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.record_types import UnusableRecord
-from fedtrain.recipes.sft.turns import Call, Turn, write_message
+from fedtrain.recipes.sft.turns import Call, Turn, write_message, write_parts
 
 _SYSTEM = Turn("system", "MadeUpRule")
 _QUESTION = Turn("user", "MadeUpQuestion")
@@ -149,6 +149,10 @@ class ChatTemplate:
             return ""
         return self._find_leading_token(later.removeprefix(call)) if later.startswith(call) else ""
 
+    def expand(self, text: str, turns: Sequence[Turn]) -> str:
+        """The text that is tokenized for what the template has made of `turns`."""
+        return text
+
     def _render_record(self, turns: Sequence[Turn], *, prompt: bool) -> str:
         import jinja2  # `fedtrain init` imports this module even without the extra [recipes]
 
@@ -165,7 +169,7 @@ class ChatTemplate:
         # A template takes a tool's schema apart without checking it.
         odd_tools = (TypeError, AttributeError, ValueError) if has_calls or has_tools else ()
         try:
-            return self._render(turns, prompt=prompt)
+            return self.expand(self._render(turns, prompt=prompt), turns)
         except (jinja2.TemplateError, *odd_tools):
             # The template's own message may quote the conversation.
             need = "turns that alternate, beginning with the user's"
@@ -298,6 +302,8 @@ class ChatTemplate:
             return "".join(t.content.removesuffix(e) + e for t, e in zip(turns, ends, strict=True))
         messages = [write_message(turn, self._write_arguments) for turn in turns]
         for message, turn in zip(messages, turns, strict=True):
+            if turn.images:
+                message["content"] = write_parts(turn.content)
             if turn.reasoning:
                 message |= dict.fromkeys(_REASONING_KEYS, turn.reasoning)
         offered = {"tools": json.loads(turns[-1].tools)} if turns and turns[-1].tools else {}

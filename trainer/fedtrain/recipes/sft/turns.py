@@ -4,6 +4,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from fedtrain.recipes.data.images import Image
+
+PLACEHOLDER = "<image>"
+
 
 @dataclass(frozen=True, slots=True)
 class Call:
@@ -21,6 +25,7 @@ class Turn:
     Args:
         call_id, name: The call that a tool's message answers, and that tool.
         tools: The JSON of the tools that the conversation offers, which each of its turns has.
+        images: One for each `PLACEHOLDER` in the content.
         ignored: The keys with content that were not read, also in the message's parts and calls.
     """
 
@@ -32,6 +37,7 @@ class Turn:
     call_id: str = ""
     name: str = ""
     tools: str = ""
+    images: tuple[Image, ...] = ()
     ignored: tuple[str, ...] = ()
 
     @property
@@ -47,6 +53,21 @@ def add_system_prompt(turns: tuple[Turn, ...], prompt: str | None) -> tuple[Turn
     if not prompt or not turns or turns[0].role == "system":
         return turns
     return (Turn("system", prompt, tools=turns[0].tools), *turns)
+
+
+def list_images(turns: Iterable[Turn]) -> list[Image]:
+    return [image for turn in turns for image in turn.images]
+
+
+def write_parts(content: str) -> list[dict[str, str]]:
+    """The content of a turn with images, as the typed parts that chat templates know."""
+    parts = []
+    for number, text in enumerate(content.split(PLACEHOLDER)):
+        if number:
+            parts.append({"type": "image"})
+        if text:
+            parts.append({"type": "text", "text": text})
+    return parts
 
 
 def add_ignored(turns: Sequence[Turn], keys: Iterable[str]) -> list[Turn]:

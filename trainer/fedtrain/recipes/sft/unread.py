@@ -17,7 +17,7 @@ _MEDIA = re.compile(r"image|\b(img|picture|photo|video|audio)")
 _TOOLS = re.compile(r"(?<!s)tool|\b(functions|function ?(call|def|list|schema|spec))")
 _REASONING = re.compile(r"reasoning|thought|\b(think|rationale|cot\b|chat template kwargs)")
 _REMEDIES = {
-    _MEDIA: "SFT learns only text",
+    _MEDIA: "images are read only with recipe.images, and video and audio never",
     _TOOLS: "tools are read from the column tools beside messages, if you name no columns",
     _REASONING: "reasoning is read from the key reasoning_content of an answer's message",
 }
@@ -72,7 +72,8 @@ def check_placeholders(example: Example, columns: Sequence[str]) -> None:
         has_placeholder |= any(map(_QWEN_IMAGE.search, questions))
     if has_placeholder:
         raise UnusableRecord(
-            "the record has a placeholder for an image, a video or audio, but SFT learns only text"
+            "the record has a placeholder for an image, a video or audio; images are read only "
+            "with recipe.images, and the others never"
         )
 
 

@@ -6,12 +6,14 @@ from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
+from fedtrain.common import installation
 from fedtrain.contract import normalize_label
 from fedtrain.contract.splitting import SplitRequest
 from fedtrain.errors import ContractError, DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.formats import Layout, get_format
+from fedtrain.recipes.data.images import BadImage, explain_to_owner
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
@@ -53,6 +55,8 @@ def open_generator(options: DataOptions, *, plain_text: bool = False) -> Content
 def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
     """The reader that the flags ask for, or else the first that fits the file."""
     roles, path = set(options.columns) - {"patient"}, Path(request.file)
+    if "images" in roles:
+        return _open_image_reader(options)
     if request.is_plain_text:
         return open_generator(options, plain_text=True)
     if roles & {"prompt", "completion"}:
@@ -86,6 +90,34 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
         return plain
     cause = missing[0] if missing else f"{path.name} begins with no usable record"
     raise SplitError(f"{cause}; {_FLAGS}")
+
+
+def find_images(reader: ContentReader, path: Path, notes: list[str]) -> ContentReader:
+    """A reader of images in place of one of conversations, if the first records have any."""
+    if not reader.info.generates or reader.is_plain_text or reader.own.image_roles:
+        return reader
+    records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
+    has_column = any({"image", "images"} & set(map(normalize_name, r.names)) for r in records)
+    if not has_column and all(isinstance(reader.try_read(one), Content) for one in records):
+        return reader  # Any part with an image would have made its record unusable.
+    if not has_column and installation.describe_missing("images", "PIL"):
+        return reader
+    seeing, first = _open_image_reader(reader.options), None
+    for record in itertools.islice(seeing.list_records(path, []), SAMPLE):
+        found = seeing.try_read(record)
+        if isinstance(found, Content) and found.images:
+            return seeing
+        if isinstance(found, BadImage) and first is None:
+            first = f"{record.location}: {explain_to_owner(found)}"
+    if first is not None:
+        notes.append(f"No image could be read, so the model gets only text; in {first}.")
+    return reader
+
+
+def _open_image_reader(options: DataOptions) -> ContentReader:
+    if missing := installation.describe_missing("reading images", "PIL"):
+        raise SplitError(missing)
+    return open_reader("SFT", options, images=True)
 
 
 def _check_label_column(reader: ContentReader, path: Path) -> None:

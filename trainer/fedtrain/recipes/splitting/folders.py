@@ -29,6 +29,7 @@ from fedtrain.recipes.data import people
 from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.images import SharedImages, explain_to_owner
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, try_record
@@ -66,13 +67,15 @@ class Splitter:
         self._unlabeled = self._repeated = 0
         self._keeps_documents, self._has_unnamed_people = True, False
         # The written files keep the names of the columns, which `fedtrain predict` then looks for.
-        roles, named = (*reader.roles, "patient"), reader.options.columns
+        roles, named = (*reader.roles, "images", "patient"), reader.options.columns
         self._columns = {role: named[role] for role in roles if role in named}
         context = zip(reader.columns.context_roles, reader.options.context, strict=True)
         self._names = self._columns | dict(context)
         self._report = ColumnReport(reader.columns, reader.own.advise, for_owner=True)
         self._remarks, self._record_bytes = Counts(request.file, 1), 0
         self._windows = 0
+        self._image_groups: dict[str, str] = {}  # by the digest of an image
+        self._image_sides = SharedImages[bool]()
 
     def split(self, notes: list[str]) -> SplitResult:
         """Write all folders, and add to `notes` what the owner should know. Raises SplitError."""
@@ -101,6 +104,7 @@ class Splitter:
             columns=self._columns,
             context=list(self._reader.options.context),
             is_plain_text=self._reader.is_plain_text,
+            has_images=bool(self._reader.own.image_roles),
             record_bytes=self._record_bytes,
             windows=self._windows,
             labels={label: counts[label] for label in self._reader.labels},
@@ -152,7 +156,7 @@ class Splitter:
                     raise content
                 self._deal(record, content, branch, is_test=is_test)
             except UnusableRecord as problem:
-                cause = str(problem)
+                cause = explain_to_owner(problem)
                 if isinstance(problem, UnknownLabel):
                     cause = f"the label {problem.word.strip()[:40]!r} is not in --labels"
                 if cause not in self._left_out and len(self._left_out) >= MAX_NOTES:
@@ -188,8 +192,12 @@ class Splitter:
         branch = None if twin is None else self._find_branch(twin)
         if not self._folders:
             raise UnusableRecord("no participant has training records")
-        group = f"text {content.text}" if person is None else f"id {people.normalize_id(person)}"
+        images = list(content.images.values())
+        group = self._choose_group(content, person)
         home, side = self._dealer.place(group, branch, len(self._folders), is_test=is_test)
+        self._image_sides.add(images, is_test or side)
+        for image in images:
+            self._image_groups.setdefault(image.digest, group)
         if is_test and not side:
             if person is not None:
                 raise UnusableRecord("the test record's person also has training records")
@@ -201,6 +209,7 @@ class Splitter:
             values[self._columns.get("patient", "patient")] = person
         folder, is_test = self._folders[home if branch is None else branch], is_test or side
         folder.files[is_test].write(json.dumps(values, ensure_ascii=False) + "\n")
+        self._copy_images(content, self._root / folder.share.name)
         folder.digests[is_test].update(_spell(content, person))
         if is_test:
             folder.share.test += 1
@@ -214,6 +223,20 @@ class Splitter:
         if len(self._remarks.remarks) < MAX_NAMES:
             self._remarks.remark(record.location, content.remarks)
         self._unlabeled += self._reader.multi_label and not content.labels
+
+    def _choose_group(self, content: Content, person: str | None) -> str:
+        """The name of the records that must stay together with this one."""
+        if person is not None:
+            return f"id {people.normalize_id(person)}"
+        digests = [image.digest for image in content.images.values()]
+        earlier = (self._image_groups[one] for one in digests if one in self._image_groups)
+        return next(earlier, f"image {digests[0]}" if digests else f"text {content.text}")
+
+    def _copy_images(self, content: Content, folder: Path) -> None:
+        for name, image in content.images.items():
+            if not (folder / name).exists():
+                (folder / name).parent.mkdir(exist_ok=True)
+                (folder / name).write_bytes(image.read_bytes())
 
     def _read_person(self, record: Record) -> str | None:
         """The id in the named column or else in `patient`, or the record's CoNLL document."""

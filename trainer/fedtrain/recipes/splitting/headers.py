@@ -7,8 +7,9 @@ import io
 import itertools
 import json
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from fedtrain.common import installation
 from fedtrain.contract import DOCUMENT_ROLE
@@ -19,7 +20,7 @@ from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.compression import open_bytes
 from fedtrain.recipes.data.decoding import BLOCK
 from fedtrain.recipes.data.formats import Layout, get_format
-from fedtrain.recipes.data.reader import Content
+from fedtrain.recipes.data.reader import Content, Reader
 from fedtrain.recipes.splitting.readers import ColumnMissingError, ContentReader
 
 _MAX_FILES = 20
@@ -34,6 +35,7 @@ def inspect(
     labels: Sequence[str],
     encoding: str | None,
     maps_labels: bool,
+    has_images: bool = False,
 ) -> dict[str, object]:
     """Read the start of the first files as the recipe would, with a role and name in `columns`.
 
@@ -46,12 +48,15 @@ def inspect(
     found: dict[str, object] = {}
     columns = [(role, name) for role, name in columns if role != DOCUMENT_ROLE]
     try:
-        kind = catalog.find_reader(recipe)
-        matches = {pattern: _match(Path(folder), pattern, kind.layouts) for pattern in patterns}
+        kind, more = catalog.find_reader(recipe), {"images": True} if has_images else {}
+        settings = kind.settings_class.create(columns=columns, encoding=encoding, **more)
+        own = kind.specialize(settings)(
+            DataOptions.from_settings(settings, for_owner=True), settings
+        )
+        matches = {pattern: _match(Path(folder), pattern, own) for pattern in patterns}
         names = list(dict.fromkeys(itertools.chain(*matches.values())))
         found |= {"files": names, "unmatched": [one for one in matches if not matches[one]]}
-        settings = kind.settings_class.create(columns=columns, encoding=encoding)
-        reader = ContentReader(kind(DataOptions.from_settings(settings, for_owner=True), settings))
+        reader = ContentReader(own)
         if "labels" in settings.info.settings:
             reader = reader.with_labels(labels, multi_label=False)
         for name in names[:_MAX_FILES]:
@@ -64,9 +69,11 @@ def inspect(
     return found
 
 
-def _match(folder: Path, pattern: str, layouts: Collection[Layout]) -> list[str]:
+def _match(folder: Path, pattern: str, reader: Reader[Any, Any]) -> list[str]:
     try:
-        return files.find_files(folder, [pattern], "the files", layouts)
+        return files.find_files(
+            folder, [pattern], "the files", reader.layouts, skips_images=bool(reader.image_roles)
+        )
     except FedtrainError as error:
         if error.reason != "NoDataFiles":
             raise

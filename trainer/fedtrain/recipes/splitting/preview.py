@@ -4,8 +4,10 @@ It runs the recipe's own reader on them, or on a sample, and needs the model's c
 but not its weights. Without those, the answer has only the key `unavailable`, with the cause.
 """
 
+import json
 import math
 import os
+import shutil
 import sys
 import tempfile
 from collections.abc import Callable
@@ -27,7 +29,8 @@ from fedtrain.recipes.splitting.answer import answer_request
 from fedtrain.recipes.splitting.discovery import SplitError
 
 _SAMPLE_BYTES, _SAMPLE_RECORDS = 1_000_000, 500
-_LONGEST_FILE = "longest.jsonl"
+_LONGEST_FILE = ".longest.jsonl"
+"""It is hidden, so that only its own name matches it."""
 _MEASURED_TOKENS = 8192
 """More than `choose_max_length` ever gives."""
 
@@ -38,15 +41,24 @@ class _Unavailable(Exception):
 
 def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Preview:
     """Raises DataError or ContractError if the training would fail on these records."""
-    tokenizer, config, stops = _load(request.model, folder / "model")
+    files, tokenizer, config, stops = _load(request.model, folder / "model")
     text_config, is_separate = config.get_text_config(), bool(config.is_encoder_decoder)
     if is_separate and request.is_plain_text:
         raise SplitError(f"{request.model} cannot learn plain text; choose a causal --model")
     # T5's config has no limit, but its tokenizer has the length that it was trained with.
     context = getattr(text_config, "max_position_embeddings", None) or tokenizer.model_max_length
     settings = SFTSettings.create(
-        system_prompt=request.system_prompt, shorten_prompts=not request.is_plain_text
+        system_prompt=request.system_prompt,
+        shorten_prompts=not request.is_plain_text,
+        images=request.has_images,
     )
+    processor = None
+    if request.has_images:
+        from fedtrain.recipes.sft.images.encoder import ImageEncoder
+        from fedtrain.recipes.sft.images.processor import Processor
+
+        processor = Processor(files, config, splitting.IMAGE_SIZE)
+        tokenizer = processor.adapt_tokenizer(tokenizer)
     options = DataOptions(
         files=(splitting.DATA_FOLDER,),
         columns=request.columns,
@@ -56,7 +68,10 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
 
     def create_encoder(max_length: int, *more: str) -> ExampleEncoder:
         own = replace(options, max_length=max_length, files=(*options.files, *more))
-        reader = ExampleReader(own, settings)
+        reader = ExampleReader.specialize(settings)(own, settings)
+        assert isinstance(reader, ExampleReader)
+        if processor is not None:
+            return ImageEncoder(reader, tokenizer, stops, processor)
         return ExampleEncoder(reader, tokenizer, stops, separate_answers=is_separate)
 
     with tempfile.TemporaryDirectory(dir=folder) as name:
@@ -66,10 +81,12 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
         def read(encoder: ExampleEncoder, log: Callable[[str], None]) -> TokenDataset:
             return prepare(sample, encoder.options, encoder, sample / "tokens", log=log)[0]
 
-        _write_longest(folder, sample / _LONGEST_FILE)
-        longest = read(create_encoder(_MEASURED_TOKENS, _LONGEST_FILE), lambda _: None).longest
-        assert longest is not None, "it is noted for training records"
-        needed = max(longest)
+        longest_files = _write_longest(folder, sample)
+        measured = read(create_encoder(_MEASURED_TOKENS, *longest_files), lambda _: None)
+        assert measured.longest is not None, "it is noted for training records"
+        needed = max(measured.longest)
+        if processor is not None:
+            needed = max(needed, _allow_larger_images(measured, processor.largest.tokens))
         if not is_separate:  # A test's prompt leaves room for the longest answer.
             needed += request.max_new_tokens or 0
         limit = splitting.choose_max_length(needed, context, is_plain_text=request.is_plain_text)
@@ -88,8 +105,8 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
         )
 
 
-def _load(model: str, temporary: Path) -> tuple[Any, Any, list[int]]:
-    """The tokenizer, the config, and the stop tokens as far as they are known without weights."""
+def _load(model: str, temporary: Path) -> tuple[Path, Any, Any, list[int]]:
+    """The folder, tokenizer and config, and the stop tokens that are known without weights."""
     if missing := installation.describe_missing("it", "transformers", "jinja2", "huggingface_hub"):
         raise _Unavailable(missing)
     from transformers import AutoConfig, AutoTokenizer, GenerationConfig
@@ -108,7 +125,7 @@ def _load(model: str, temporary: Path) -> tuple[Any, Any, list[int]]:
         raise _Unavailable(str(error).partition("\n")[0]) from error
     stops = [listed] if isinstance(listed, int) else listed or []
     added = set(tokenizer.get_added_vocab().values())
-    return tokenizer, config, [tokenizer.eos_token_id, *(n for n in stops if n in added)]
+    return files, tokenizer, config, [tokenizer.eos_token_id, *(n for n in stops if n in added)]
 
 
 def _write_sample(folder: Path, sample: Path, records: int) -> int:
@@ -123,6 +140,8 @@ def _write_sample(folder: Path, sample: Path, records: int) -> int:
     for path in paths:
         target = sample / path.relative_to(folder)
         target.parent.mkdir(parents=True)
+        if (images := path.with_name("images")).is_dir():
+            shutil.copytree(images, target.with_name("images"), copy_function=_link)
         with path.open("rb") as source, target.open("wb") as copy:
             for number, line in enumerate(source):
                 is_chosen = number % every == 0
@@ -131,13 +150,37 @@ def _write_sample(folder: Path, sample: Path, records: int) -> int:
     return count
 
 
-def _write_longest(folder: Path, target: Path) -> None:
-    """Copy the record with the most bytes, for training or testing, which a sample may miss."""
-    longest = b""
-    for path in folder.glob(f"{splitting.DATA_FOLDER}/*/*.jsonl"):
-        with path.open("rb") as lines:
-            longest = max(longest, max(lines, key=len), key=len)
-    target.write_bytes(longest)
+def _link(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # Not every file system has hard links.
+        shutil.copyfile(source, target)
+
+
+def _write_longest(folder: Path, sample: Path) -> list[str]:
+    """Copy each participant's record with the most bytes, and that with the most images, for
+    training or testing, which a sample may miss. Returns the new files."""
+    names = []
+    for own in sorted(folder.glob(f"{splitting.DATA_FOLDER}/*")):
+        longest = fullest = b""
+        for path in own.glob("*.jsonl"):
+            with path.open("rb") as lines:
+                for line in lines:
+                    longest = max(longest, line, key=len)
+                    fullest = max(fullest, line, key=lambda one: (one.count(b"<image>"), len(one)))
+        names.append(f"{own.relative_to(folder).as_posix()}/{_LONGEST_FILE}")
+        (sample / names[-1]).write_bytes(longest + fullest)
+    return names
+
+
+def _allow_larger_images(records: TokenDataset, most: int) -> int:
+    """The length of the longest record if each of its images had the `most` tokens."""
+    longest = 0
+    for record in map(records.__getitem__, range(len(records))):
+        missing = sum(max(0, most - image.tokens) for image in record.get("images", ()))
+        rows = record.get("lengths") or [len(record["input_ids"])]
+        longest = max(longest, max(rows) + missing)
+    return longest
 
 
 def _count_tokens(record: dict[str, list[int]], is_separate: bool) -> int:
@@ -159,5 +202,8 @@ def main(folder: Path) -> int:
 
 if __name__ == "__main__":
     os.environ |= {"TRANSFORMERS_VERBOSITY": "error", "HF_HUB_DISABLE_PROGRESS_BARS": "1"}
-    with hide_packages("torch"):  # which Transformers would take seconds to import
-        sys.exit(main(Path(sys.argv[1])))
+    given = Path(sys.argv[1])
+    # Transformers would take seconds to import torch, which only some processors need.
+    has_images = json.loads((given / splitting.REQUEST_FILE).read_bytes()).get("has_images")
+    with hide_packages(*[] if has_images else ["torch", "torchvision"]):
+        sys.exit(main(given))

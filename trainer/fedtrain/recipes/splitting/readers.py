@@ -106,4 +106,5 @@ class ContentReader:
 def open_reader(recipe: str, options: DataOptions, **settings: Any) -> ContentReader:
     """The reader of a recipe, whose settings have their defaults except for `settings`."""
     kind = catalog.find_reader(recipe)
-    return ContentReader(kind(options, kind.settings_class.create(**settings)))
+    own = kind.settings_class.create(**settings)
+    return ContentReader(kind.specialize(own)(options, own))

@@ -145,7 +145,7 @@ def _find_unfit(model: nn.Module) -> set[str]:
     return {name for name in unfit if isinstance(model.get_submodule(name), nn.Linear)}
 
 
-def _list_layers(model: Any) -> dict[str, nn.Module]:
+def list_text_layers(model: Any) -> dict[str, nn.Module]:
     """The layers that text passes through, by name; those of a vision tower would not learn."""
     used = {*_find_text_model(model).modules(), model.get_output_embeddings()}
     return {name: layer for name, layer in model.named_modules() if layer in used}
@@ -157,7 +157,7 @@ def _is_named(layer: str, names: Sequence[str]) -> bool:
 
 def _check_names(model: Any, names: Sequence[str]) -> None:
     """PEFT ignores a misspelled name as long as another one matches."""
-    layers, experts = _list_layers(model), _find_experts(model)
+    layers, experts = list_text_layers(model), _find_experts(model)
     for name in names:
         if not any(_is_named(layer, [name]) for layer in layers):
             remedy = "remove it"
@@ -169,7 +169,7 @@ def _check_names(model: Any, names: Sequence[str]) -> None:
 
 def _choose(model: Any, names: Sequence[str], top: int | None, unfit: set[str]) -> dict[str, Any]:
     """The full names of the targets, because PEFT would widen or reinterpret shorter ones."""
-    layers, experts = _list_layers(model), _find_experts(model)
+    layers, experts = list_text_layers(model), _find_experts(model)
     if names:
         chosen = [name for name in layers if _is_named(name, names)]
     else:

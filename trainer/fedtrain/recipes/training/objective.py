@@ -25,6 +25,8 @@ class Objective(ABC):
     """Whether `compute_losses` may let rows share work; only an ordinary step allows it."""
     cached_prefix: Sequence[int] = ()
     """The leading tokens that private passes take from a cache, instead of computing them."""
+    loads_inputs = False
+    """Whether a batch has references that `load_inputs` replaces, and so cannot be packed."""
 
     def __init__(self, recipe: "Recipe[Any]") -> None:
         self.recipe = recipe
@@ -44,6 +46,13 @@ class Objective(ABC):
 
         A row in which every label is `IGNORED` gives zero, and must still reach the weights.
         """
+
+    def prefetch(self, parts: Sequence[Batch]) -> None:  # noqa: B027
+        """Note the micro-batches that `load_inputs` will get next, after those noted before."""
+
+    def load_inputs(self, part: Batch) -> Batch:
+        """The tensors of a micro-batch, including those that are too large for a whole step."""
+        return part
 
     def inspect_model(self) -> None:  # noqa: B027
         """Probe the model once it is on its device; collective if it is sharded."""

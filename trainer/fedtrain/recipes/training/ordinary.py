@@ -96,7 +96,7 @@ class OrdinaryLoop:
         self._model.train()
         runner.watch_steps(rnd)
         clock.start()
-        for batch in batches:
+        for batch in runner.look_ahead(batches):
             if clock.is_over:
                 break
             scale = _scale_rate(rnd, settings, progress.steps, len(batches), clock.seconds)
@@ -153,7 +153,7 @@ class OrdinaryLoop:
         clock = TimeLimit(HEAD_START_SHARE * settings.seconds, runner.ranks)
         with ahead.record(progress=progress, clock=clock):
             clock.start()
-            for batch in batches:
+            for batch in runner.look_ahead(batches):
                 rnd.alive()  # The task is over, so only the hang detection hears of these steps.
                 scale = _scale_rate(
                     following, settings, progress.steps, len(batches), clock.seconds

@@ -2,6 +2,7 @@
 
 import functools
 from abc import ABC, abstractmethod
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -70,6 +71,10 @@ class Recipe(ABC, Generic[S]):
     @abstractmethod
     def create_encoder(self, reader: Any) -> Encoder[Any, Any]:
         """The encoder of this model for an instance of `reader_class`."""
+
+    def list_optional_modules(self) -> Collection[Any]:
+        """The modules that some passes use and others do not, whatever their rank."""
+        return ()
 
     def prepare_export(self) -> tuple[Any, dict[str, str]]:
         """The tokenizer that is published with the model, and any further texts."""

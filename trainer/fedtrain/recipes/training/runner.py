@@ -4,7 +4,7 @@ import contextlib
 import itertools
 import math
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -64,7 +64,10 @@ class ModelRunner:
         self.ranks = collective.join(torch_model=True, start=start)
         self.is_sharded = fsdp and self.ranks.world > 1
         self.is_replicated = not fsdp and self.ranks.world > 1
-        with place_model(recipe.model, self.device, sharded=self.is_sharded, bf16=bf16):
+        optional = recipe.list_optional_modules()
+        with place_model(
+            recipe.model, self.device, sharded=self.is_sharded, bf16=bf16, optional=optional
+        ):
             self.wait_for_ranks()  # placing the model reads its files
             recipe.objective.inspect_model()
             if packing:
@@ -78,7 +81,21 @@ class ModelRunner:
         return torch.autocast(self.device.type, dtype, enabled=self._bf16)
 
     def move(self, batch: Batch) -> Batch:
-        return {name: rows.to(self.device) for name, rows in batch.items()}
+        inputs = self.recipe.objective.load_inputs(batch)
+        return {name: rows.to(self.device) for name, rows in inputs.items()}
+
+    def look_ahead(self, batches: Iterable[Batch]) -> Iterator[Batch]:
+        """Yield the batches of the steps, each after the objective has heard of the next one."""
+        objective = self.recipe.objective
+        if not objective.loads_inputs:
+            yield from batches
+            return
+        waiting: list[Batch] = []
+        for batch in batches:
+            objective.prefetch(self.micro_batches.split(batch, training=True))
+            yield from waiting
+            waiting = [batch]
+        yield from waiting
 
     def sum_losses(self, model: Any, batch: Batch) -> Tensor:
         """The loss of all targets in `batch`. `model` is the recipe's, perhaps in DDP."""
@@ -123,7 +140,9 @@ class ModelRunner:
         """For each record, `Scorer.predict` of its rows; collective if the model is sharded."""
         objective, scorer = self.recipe.objective, self.recipe.scorer
         outputs: list[Any] = []
-        for part in self.split(objective.collate(records), training=False):
+        parts = self.split(objective.collate(records), training=False)
+        objective.prefetch(parts)
+        for part in parts:
             with self.autocast():
                 outputs += scorer.predict(self.move(part))
         by_record = [split_record(record) for record in records]
@@ -159,7 +178,8 @@ class ModelRunner:
         # The two moments and DDP's buckets come later, and are each as large as the weights.
         copies = (0 if has_moments else 2) + self.is_replicated + spare_copies
         probe = self._create_probe(training=True, copies=copies)
-        if recipe.optimizes_steps and "packing" in settings.info.settings:
+        may_pack = "packing" in settings.info.settings and not recipe.objective.loads_inputs
+        if recipe.optimizes_steps and may_pack:
             try:
                 self._choose_packing()
             except torch.OutOfMemoryError as error:

@@ -22,13 +22,15 @@ text, and --text and --spans find entities. A CoNLL file needs no flag, and neit
 the usual names. Each participant gets data/NAME/, with about a fifth of its records for testing.
 Nothing is overwritten.
 
+If prompts or conversations have images, these are copied too, and a model that sees is chosen.
+
 For a language model, it fetches the tokenizer and the config, and shows a record as the model will
 see it. By default, a large file gets a brief trial on a part of its records; --epochs uses all."""
 
 EPILOG = f"""\
 A person's records stay on one side of the test split, and without --split-by at one participant.
-So do a CoNLL document and, if there are no people, the copies of a text. A person with records at
-two branches keeps them at both. Records that cannot be used are left out and counted.
+So do a CoNLL document and, if there are no people, the copies of a text or image. A person with
+records at two branches keeps them at both. Records that cannot be used are left out and counted.
 
 The file is streamed, but each person or distinct text takes about 150 bytes of memory, and an Excel
 file's strings are loaded at once. There can be up to {MAX_PARTICIPANTS} participants."""
@@ -38,6 +40,7 @@ COLUMNS = {
     "label": "column with its label, or its labels",
     "prompt": "column with the question",
     "completion": "column with the answer to learn",
+    "images": "column with the paths of a record's images, unless it is called image or images",
     "spans": "column with the start, end and label of each entity in --text",
     "tokens": "column with the words to tag",
     "tags": "column with the tags of --tokens",

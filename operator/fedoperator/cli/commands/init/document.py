@@ -27,8 +27,11 @@ ENCODERS = {
 }
 GENERATORS = {True: "HuggingFaceTB/SmolLM2-135M-Instruct", False: "Qwen/Qwen2.5-0.5B-Instruct"}
 """The base models, by whether the data is English."""
-_WIDTHS = {GENERATORS[True]: 576, GENERATORS[False]: 896}
+VISION_MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
+_WIDTHS = {GENERATORS[True]: 576, GENERATORS[False]: 896, VISION_MODEL: 576}
 """Their hidden sizes, for when their configs cannot be fetched."""
+_IMAGE_TOKENS = 1024
+"""Room for a few images, if the processor cannot be asked."""
 MOST_RESIDENT = 8
 """More participants take turns, because each resident one keeps about a gigabyte of memory."""
 
@@ -41,6 +44,7 @@ _COMMENTS = {
     "spec.recipe.maxTestRecords": "at each participant",
     "spec.recipe.maxLength": "the most tokens in a record or window",
     "spec.recipe.maxNewTokens": "the longest answer that is generated",
+    "spec.recipe.imageSize": "pixels on the longest side",
     "spec.recipe.data.files": f"in {splitting.DATA_FOLDER}/NAME",
     "spec.adapters": "LoRA; leave out to train all weights",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
@@ -72,6 +76,8 @@ class Choices:
 
 def choose_model(options: argparse.Namespace, result: SplitResult) -> str:
     given: str | None = options.model
+    if result.has_images:
+        return given or VISION_MODEL
     models = GENERATORS if RECIPES[result.recipe].generates else ENCODERS
     return given or models[result.is_english]
 
@@ -126,6 +132,7 @@ def _fit_to_model(
     else:
         given = result.record_bytes + len((options.system_prompt or "").encode())
         needed = given // BYTES_PER_TOKEN + (answer_tokens or 0) + 64  # and the template's own
+        needed += _IMAGE_TOKENS * result.has_images
         max_length = splitting.choose_max_length(needed, None, is_plain_text=result.is_plain_text)
         width = _WIDTHS.get(choose_model(options, result))
     recipe: dict[str, Any] = {"maxLength": max_length}
@@ -133,6 +140,8 @@ def _fit_to_model(
         recipe["learningRate"] = choose_lora_rate(result.recipe, width)
     if answer_tokens:
         recipe |= {"shortenPrompts": True, "maxNewTokens": answer_tokens}
+    if result.has_images:
+        recipe |= {"images": True, "imageSize": splitting.IMAGE_SIZE}
     if options.system_prompt:
         recipe["systemPrompt"] = options.system_prompt
     return recipe

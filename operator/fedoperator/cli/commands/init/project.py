@@ -150,6 +150,7 @@ def _preview(options: argparse.Namespace, result: SplitResult, staging: Path) ->
         is_plain_text=result.is_plain_text,
         system_prompt=options.system_prompt,
         max_new_tokens=document.choose_answer_tokens(result),
+        has_images=result.has_images,
     )
     answer = _ask("fedtrain.recipes.splitting.preview", request, staging, options.file)
     if "unavailable" not in answer:

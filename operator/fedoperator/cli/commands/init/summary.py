@@ -37,8 +37,10 @@ def describe(
         if result.roster:
             yield explain_overlap(shares_noise=True)
     yield from _describe_labels(result)
-    language = "English" if result.is_english else "not clearly English"
-    why = "" if choices.is_model_given else f", because the text is {language} (--model changes it)"
+    cause = "the text is English" if result.is_english else "the text is not clearly English"
+    if result.has_images:
+        cause = "the records have images"
+    why = "" if choices.is_model_given else f", because {cause} (--model changes it)"
     yield f"The recipe is {result.recipe}, and the model is {choices.model}{why}."
     if preview:
         yield from _describe_preview(result, preview)

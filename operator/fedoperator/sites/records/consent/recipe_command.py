@@ -61,7 +61,7 @@ def keep_fitting(request: Permissions | TrainerFields, give: SiteSettings) -> Si
     if command is None:
         return give.replace(person=None, columns=None, label_map=None, encoding=None)
     columns = {} if give.columns is None else give.columns.to_dict()
-    known = {role: name for role, name in columns.items() if role in command.info.roles}
+    known = {role: name for role, name in columns.items() if role in command.roles}
     if known != columns or not command.info.can_combine(known):
         fits = known and command.info.can_combine(known)
         give = give.replace(columns=ColumnRoles.model_validate(known) if fits else None)

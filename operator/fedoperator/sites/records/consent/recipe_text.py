@@ -93,7 +93,7 @@ def describe_columns(
     """The columns that a recipe reads, except the person's."""
     info, pairs = command.info, command.with_answers(give).list_columns()
     own = [] if give.columns is None else give.columns.list_pairs()
-    roles = {role for role, _ in pairs} - {"context"}
+    roles = {role for role, _ in pairs} - {"context", *info.optional_columns}
     groups = [group for group in info.columns if roles <= set(group)]
     parts = [
         f"{quote_name(name)} as {quote(role)}{' (yours)' if (role, name) in own else ''}"
@@ -108,6 +108,8 @@ def describe_columns(
         names = (name for group in groups for role in group for name in info.list_names(role))
         *others, last = info.usual_columns or dict.fromkeys(names)
         parts.append(f"those that exist of {', '.join(others)} and {last}")
+    if "images" in command.roles and "images" not in dict(pairs):
+        parts.append("image or images as images")
     return ", ".join(parts)
 
 

@@ -1,0 +1,140 @@
+"""Finds the file of an image within the data folder, and decodes it as a person would see it."""
+
+import base64
+import binascii
+import io
+import warnings
+from pathlib import Path, PurePosixPath
+
+import numpy as np
+import PIL.Image
+from PIL import ImageOps
+
+from fedtrain.recipes.data.images import EXTENSIONS, BadImage, Image, hash_bytes
+
+MAX_PIXELS = 80_000_000
+MAX_BYTES = 256 * 2**20
+_FORMATS = {"JPEG": ".jpg", "MPO": ".jpg", "PNG": ".png", "WEBP": ".webp", "TIFF": ".tif"}
+"""Pillow's names. Phones save a JPEG with a second image, such as a depth map, as MPO."""
+_DICOM = "is DICOM; export it as PNG or TIFF, which keep its 12 or 16 bits"
+_OTHER_MEDIA = {
+    **dict.fromkeys((".dcm", ".dicom"), _DICOM),
+    **dict.fromkeys((".mp4", ".mov", ".avi", ".mkv", ".webm"), "is a video, which is not read"),
+    **dict.fromkeys((".wav", ".mp3", ".flac", ".ogg", ".m4a"), "is audio, which is not read"),
+}
+_UNKNOWN = "is not a JPEG, PNG, WebP or TIFF file"
+
+
+def open_named(name: str, beside: Path, folder: Path) -> Image:
+    """The image that a record names. Raises BadImage.
+
+    Args:
+        beside: The folder of the record's file, which is tried before the data `folder`.
+    """
+    if name.startswith("data:"):
+        return open_embedded("in a data URL", _decode_url(name))
+    if "://" in name:
+        raise BadImage(name, "is a URL; nothing is fetched, so save it in the data folder")
+    relative = PurePosixPath(name.replace("\\", "/"))  # as Windows writes it
+    try:
+        path = _find_file(name, [beside / relative, folder / relative], folder)
+        if path.stat().st_size > MAX_BYTES:
+            raise BadImage(name, f"has more than {MAX_BYTES // 2**20} MiB")
+        data = path.read_bytes()
+    except (OSError, RuntimeError) as error:  # Python has the latter for a loop of links.
+        raise BadImage(name, f"cannot be read ({type(error).__name__})") from None
+    if path.suffix.lower() not in EXTENSIONS:
+        raise BadImage(name, _OTHER_MEDIA.get(path.suffix.lower()) or _name_format(data))
+    return _describe(name, data, file=str(path), length=len(data))
+
+
+def open_embedded(name: str, data: bytes) -> Image:
+    """Raises BadImage."""
+    return _describe(name, data, embedded=data)
+
+
+def _find_file(name: str, candidates: list[Path], folder: Path) -> Path:
+    """Nothing is even looked at outside of `folder`, so that no message tells what is there."""
+    inside = [
+        path for path in map(Path.resolve, candidates) if path.is_relative_to(folder.resolve())
+    ]
+    if not inside:
+        raise BadImage(name, "is outside of the data folder, by its path or by a link")
+    for path in inside:
+        if path.is_file():
+            return path
+    raise BadImage(name, "is missing; a path starts at its record's file, or at the data folder")
+
+
+def _decode_url(url: str) -> bytes:
+    try:
+        return base64.b64decode(url.partition(";base64,")[2], validate=True)
+    except (binascii.Error, ValueError):
+        raise BadImage("in a data URL", "is not valid Base64") from None
+
+
+def _describe(
+    name: str, data: bytes, *, embedded: bytes | None = None, file: str = "", length: int = 0
+) -> Image:
+    """Decodes the whole image once, so that a damaged one is found before the first step."""
+    pixels, extension = decode(name, data)
+    return Image(
+        digest=hash_bytes(data),
+        name=name,
+        extension=extension,
+        size=pixels.size,
+        data=embedded,
+        file=file,
+        length=length,
+    )
+
+
+def _name_format(data: bytes) -> str:
+    return _DICOM if data[128:132] == b"DICM" else _UNKNOWN
+
+
+def load_pixels(image: Image) -> PIL.Image.Image:
+    return decode(image.name, image.read_bytes())[0]
+
+
+def decode(name: str, data: bytes) -> tuple[PIL.Image.Image, str]:
+    """The upright image in RGB, and the extension of its format. Raises BadImage."""
+    too_large = BadImage(name, f"has more than {MAX_PIXELS:,} pixels; scale it down")
+    try:
+        with warnings.catch_warnings(action="ignore"):  # on odd metadata, and on the size
+            # Opening reads only the header.
+            opened = PIL.Image.open(io.BytesIO(data), formats=["JPEG", "PNG", "WEBP", "TIFF"])
+            if opened.width * opened.height > MAX_PIXELS:
+                raise too_large
+            if opened.format != "MPO" and getattr(opened, "n_frames", 1) > 1:
+                raise BadImage(name, "has several pages or frames; save each as a file of its own")
+            return _convert(ImageOps.exif_transpose(opened)), _FORMATS[opened.format or ""]
+    except PIL.Image.DecompressionBombError:
+        raise too_large from None
+    except PIL.UnidentifiedImageError:
+        raise BadImage(name, _name_format(data)) from None
+    except (OSError, ValueError, SyntaxError, EOFError):  # Pillow's decoders raise all of these.
+        raise BadImage(name, "is damaged or cut short") from None
+
+
+def _convert(image: PIL.Image.Image) -> PIL.Image.Image:
+    if image.mode.startswith(("I", "F")):
+        image = _stretch(image)
+    if image.has_transparency_data:
+        white = PIL.Image.new("RGBA", image.size, "white")
+        image = PIL.Image.alpha_composite(white, image.convert("RGBA"))
+    return image.convert("RGB")
+
+
+def _stretch(image: PIL.Image.Image) -> PIL.Image.Image:
+    """Scale more than 8 bits linearly, from 0 for the darkest pixel to 255 for the brightest.
+
+    A file does not say how many of its 16 bits are used. Pillow would clip an X-ray to white, and
+    dropping the low byte would leave one of 12 bits almost black.
+    """
+    values = np.asarray(image, np.float32)
+    if not np.isfinite(values).all():
+        raise ValueError("a pixel is not a number")
+    darkest, span = values.min(), np.ptp(values)
+    scaled = (values - darkest) * (255 / span) if span else np.full_like(values, 128)
+    return PIL.Image.fromarray(scaled.round().astype(np.uint8))
