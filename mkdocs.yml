@@ -87,6 +87,7 @@ nav:
     - Evaluate: how-to/evaluation.md
     - Track metrics or use a notebook: how-to/tracking.md
     - Export and serve: how-to/hugging-face.md
+    - Before you release a model: how-to/release.md
     - Train again or personalize: how-to/train-again.md
 - Operate:
   - Helm chart: charts/fedtrain/README.md

@@ -71,12 +71,16 @@ def best(metric: str, by: str = "", of: str = OF_TRAINING) -> str:
 
 def label_totals() -> str:
     """The global model's metrics, with a label `total` that says what each of them is."""
-    values = best("global_metric", "metric", OF_METRIC)
+    values = best("global_metric", "metric", f'{OF_METRIC[:-1]}, metric!~"memorization_.*"}}')
     counted = f"on (metric) ({best('global_metric_from_counts', 'metric', OF_METRIC)} == 1)"
     return " or ".join(
         f'label_replace({values} {operator} {counted}, "total", "{total}", "", "")'
         for operator, total in (("and", "over all records"), ("unless", "mean over participants"))
     )
+
+
+def _of_figure(name: str) -> str:
+    return f'{OF_TRAINING[:-1]}, metric="memorization_{name}"}}'
 
 
 def rate(metric: str, by: str = "", process: str = "operator") -> str:
@@ -379,6 +383,20 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             },
             below=True,
             empty=NO_SCORES,
+        ),
+        Panel(
+            "Repeated records",
+            "At each participant, the number of checked training records of which the last "
+            "evaluated model repeats a passage. The right axis has the highest AUC of telling "
+            "training records from test records, for which 0.5 is chance.",
+            {
+                best(
+                    "participant_metric", "participant", _of_figure("repeated")
+                ): "{{participant}}",
+                best("participant_metric", of=_of_figure("auc")): "highest AUC",
+            },
+            right=("highest AUC",),
+            empty="Needs evaluation.memorization.",
         ),
         Panel(
             "Together minus alone",

@@ -2947,7 +2947,7 @@ data:
          "id": 27,
          "targets": [
           {
-           "expr": "label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) and on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"over all records\", \"\", \"\") or label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) unless on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"mean over participants\", \"\", \"\")",
+           "expr": "label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\", metric!~\"memorization_.*\"}) and on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"over all records\", \"\", \"\") or label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\", metric!~\"memorization_.*\"}) unless on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"mean over participants\", \"\", \"\")",
            "refId": "A",
            "instant": false,
            "range": true,
@@ -3027,6 +3027,82 @@ data:
          "repeatDirection": "h"
         },
         {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "noValue": "Needs evaluation.memorization.",
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": [
+           {
+            "matcher": {
+             "id": "byName",
+             "options": "highest AUC"
+            },
+            "properties": [
+             {
+              "id": "custom.axisPlacement",
+              "value": "right"
+             },
+             {
+              "id": "unit",
+              "value": "short"
+             }
+            ]
+           }
+          ]
+         },
+         "id": 29,
+         "targets": [
+          {
+           "expr": "max by (participant) (fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\", metric=\"memorization_repeated\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{participant}}"
+          },
+          {
+           "expr": "max(fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\", metric=\"memorization_auc\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "highest AUC"
+          }
+         ],
+         "title": "Repeated records",
+         "description": "At each participant, the number of checked training records of which the last evaluated model repeats a passage. The right axis has the highest AUC of telling training records from test records, for which 0.5 is chance.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 16,
+          "y": 42
+         },
+         "repeatDirection": "h"
+        },
+        {
          "type": "bargauge",
          "transparent": false,
          "transformations": [],
@@ -3052,7 +3128,7 @@ data:
           },
           "overrides": []
          },
-         "id": 29,
+         "id": 30,
          "targets": [
           {
            "expr": "topk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"})) or bottomk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}))",
@@ -3071,8 +3147,8 @@ data:
          "gridPos": {
           "h": 8,
           "w": 8,
-          "x": 16,
-          "y": 42
+          "x": 0,
+          "y": 50
          },
          "repeatDirection": "h"
         }
@@ -3088,7 +3164,7 @@ data:
       {
        "type": "row",
        "collapsed": true,
-       "id": 30,
+       "id": 31,
        "panels": [
         {
          "type": "timeseries",
@@ -3121,7 +3197,7 @@ data:
           },
           "overrides": []
          },
-         "id": 31,
+         "id": 32,
          "targets": [
           {
            "expr": "max by (state) (fedtrain_round_participants{namespace=\"$namespace\",training=\"$training\"})",
@@ -3148,72 +3224,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 51
-         },
-         "repeatDirection": "h"
-        },
-        {
-         "type": "timeseries",
-         "transparent": false,
-         "transformations": [],
-         "options": {
-          "legend": {
-           "displayMode": "list",
-           "placement": "bottom",
-           "showLegend": true,
-           "calcs": []
-          },
-          "tooltip": {
-           "mode": "multi",
-           "sort": "asc"
-          }
-         },
-         "fieldConfig": {
-          "defaults": {
-           "unit": "short",
-           "min": 0,
-           "custom": {
-            "lineWidth": 1,
-            "fillOpacity": 10
-           }
-          },
-          "overrides": []
-         },
-         "id": 32,
-         "targets": [
-          {
-           "expr": "max by (reason) (fedtrain_round_lost_participants{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
-           "refId": "A",
-           "instant": false,
-           "range": true,
-           "legendFormat": "{{reason}}"
-          },
-          {
-           "expr": "max(fedtrain_round_invited_participants{namespace=\"$namespace\",training=\"$training\"})",
-           "refId": "B",
-           "instant": false,
-           "range": true,
-           "legendFormat": "invited"
-          },
-          {
-           "expr": "max(fedtrain_round_retries{namespace=\"$namespace\",training=\"$training\"})",
-           "refId": "C",
-           "instant": false,
-           "range": true,
-           "legendFormat": "retries"
-          }
-         ],
-         "title": "Lost",
-         "description": "Participants that the round in progress lost, by reason; invited participants; and repeated attempts.",
-         "datasource": {
-          "type": "prometheus",
-          "uid": "${datasource}"
-         },
-         "gridPos": {
-          "h": 8,
-          "w": 8,
-          "x": 8,
-          "y": 51
+          "y": 59
          },
          "repeatDirection": "h"
         },
@@ -3247,6 +3258,71 @@ data:
          "id": 33,
          "targets": [
           {
+           "expr": "max by (reason) (fedtrain_round_lost_participants{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{reason}}"
+          },
+          {
+           "expr": "max(fedtrain_round_invited_participants{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "invited"
+          },
+          {
+           "expr": "max(fedtrain_round_retries{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "C",
+           "instant": false,
+           "range": true,
+           "legendFormat": "retries"
+          }
+         ],
+         "title": "Lost",
+         "description": "Participants that the round in progress lost, by reason; invited participants; and repeated attempts.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 8,
+          "y": 59
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "short",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 34,
+         "targets": [
+          {
            "expr": "max by (participant) (fedtrain_participant_rounds_lost{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
            "refId": "A",
            "instant": false,
@@ -3271,7 +3347,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 51
+          "y": 59
          },
          "repeatDirection": "h"
         },
@@ -3303,7 +3379,7 @@ data:
           },
           "overrides": []
          },
-         "id": 34,
+         "id": 35,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_weight{namespace=\"$namespace\",training=\"$training\"})",
@@ -3323,7 +3399,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 59
+          "y": 67
          },
          "repeatDirection": "h"
         },
@@ -3355,7 +3431,7 @@ data:
           },
           "overrides": []
          },
-         "id": 35,
+         "id": 36,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_samples{namespace=\"$namespace\",training=\"$training\"})",
@@ -3375,7 +3451,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 59
+          "y": 67
          },
          "repeatDirection": "h"
         },
@@ -3407,7 +3483,7 @@ data:
           },
           "overrides": []
          },
-         "id": 36,
+         "id": 37,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -3427,7 +3503,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 59
+          "y": 67
          },
          "repeatDirection": "h"
         },
@@ -3458,7 +3534,7 @@ data:
           },
           "overrides": []
          },
-         "id": 37,
+         "id": 38,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_attempt_failures{namespace=\"$namespace\",training=\"$training\"})",
@@ -3478,7 +3554,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 59
+          "y": 67
          },
          "repeatDirection": "h"
         },
@@ -3510,7 +3586,7 @@ data:
           },
           "overrides": []
          },
-         "id": 38,
+         "id": 39,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
@@ -3544,7 +3620,7 @@ data:
           "h": 6,
           "w": 24,
           "x": 0,
-          "y": 67
+          "y": 75
          },
          "repeatDirection": "h"
         }
@@ -3554,13 +3630,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 50
+        "y": 58
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 39,
+       "id": 40,
        "panels": [
         {
          "type": "timeseries",
@@ -3590,7 +3666,7 @@ data:
           },
           "overrides": []
          },
-         "id": 40,
+         "id": 41,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_update_norm{namespace=\"$namespace\",training=\"$training\"})",
@@ -3610,7 +3686,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 74
+          "y": 82
          },
          "repeatDirection": "h"
         },
@@ -3641,7 +3717,7 @@ data:
           },
           "overrides": []
          },
-         "id": 41,
+         "id": 42,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
@@ -3661,7 +3737,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 74
+          "y": 82
          },
          "repeatDirection": "h"
         },
@@ -3741,7 +3817,7 @@ data:
            }
           ]
          },
-         "id": 42,
+         "id": 43,
          "targets": [
           {
            "expr": "max by (of) (fedtrain_aggregation_update_norm{namespace=\"$namespace\",training=\"$training\"})",
@@ -3768,7 +3844,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 74
+          "y": 82
          },
          "repeatDirection": "h"
         },
@@ -3803,7 +3879,7 @@ data:
           },
           "overrides": []
          },
-         "id": 43,
+         "id": 44,
          "targets": [
           {
            "expr": "max by (verdict) (fedtrain_aggregation_updates{namespace=\"$namespace\",training=\"$training\"})",
@@ -3823,7 +3899,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 74
+          "y": 82
          },
          "repeatDirection": "h"
         }
@@ -3833,13 +3909,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 73
+        "y": 81
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 44,
+       "id": 45,
        "panels": [
         {
          "type": "timeseries",
@@ -3869,7 +3945,7 @@ data:
           },
           "overrides": []
          },
-         "id": 45,
+         "id": 46,
          "targets": [
           {
            "expr": "max by (pod, gpu) (DCGM_FI_DEV_GPU_UTIL{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"} or label_replace(DCGM_FI_DEV_GPU_UTIL{exported_namespace=\"$namespace\",exported_pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"}, \"pod\", \"$1\", \"exported_pod\", \"(.*)\"))",
@@ -3889,7 +3965,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 83
+          "y": 91
          },
          "repeatDirection": "h"
         },
@@ -3921,7 +3997,7 @@ data:
           },
           "overrides": []
          },
-         "id": 46,
+         "id": 47,
          "targets": [
           {
            "expr": "max by (pod, gpu) (DCGM_FI_DEV_FB_USED{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"} or label_replace(DCGM_FI_DEV_FB_USED{exported_namespace=\"$namespace\",exported_pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"}, \"pod\", \"$1\", \"exported_pod\", \"(.*)\"))",
@@ -3941,7 +4017,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 83
+          "y": 91
          },
          "repeatDirection": "h"
         },
@@ -3973,7 +4049,7 @@ data:
           },
           "overrides": []
          },
-         "id": 47,
+         "id": 48,
          "targets": [
           {
            "expr": "sum by (pod) (rate(container_cpu_usage_seconds_total{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\",container!=\"\",container!=\"POD\"}[$__rate_interval]))",
@@ -3993,7 +4069,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 83
+          "y": 91
          },
          "repeatDirection": "h"
         },
@@ -4025,7 +4101,7 @@ data:
           },
           "overrides": []
          },
-         "id": 48,
+         "id": 49,
          "targets": [
           {
            "expr": "sum by (pod) (container_memory_working_set_bytes{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\",container!=\"\",container!=\"POD\"})",
@@ -4045,7 +4121,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 83
+          "y": 91
          },
          "repeatDirection": "h"
         }
@@ -4055,72 +4131,14 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 82
+        "y": 90
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 49,
+       "id": 50,
        "panels": [
-        {
-         "type": "timeseries",
-         "transparent": false,
-         "transformations": [],
-         "options": {
-          "legend": {
-           "displayMode": "list",
-           "placement": "bottom",
-           "showLegend": true,
-           "calcs": []
-          },
-          "tooltip": {
-           "mode": "multi",
-           "sort": "asc"
-          }
-         },
-         "fieldConfig": {
-          "defaults": {
-           "unit": "s",
-           "min": 0,
-           "custom": {
-            "lineWidth": 1,
-            "fillOpacity": 10
-           }
-          },
-          "overrides": []
-         },
-         "id": 50,
-         "targets": [
-          {
-           "expr": "max by (phase) (fedtrain_round_duration_seconds{namespace=\"$namespace\",training=\"$training\"})",
-           "refId": "A",
-           "instant": false,
-           "range": true,
-           "legendFormat": "{{phase}}"
-          },
-          {
-           "expr": "max(fedtrain_round_overhead_seconds{namespace=\"$namespace\",training=\"$training\"})",
-           "refId": "B",
-           "instant": false,
-           "range": true,
-           "legendFormat": "not training"
-          }
-         ],
-         "title": "Phases of the last round",
-         "description": "Time that the last round spent in each phase. Evaluating overlaps the next round.",
-         "datasource": {
-          "type": "prometheus",
-          "uid": "${datasource}"
-         },
-         "gridPos": {
-          "h": 8,
-          "w": 8,
-          "x": 0,
-          "y": 92
-         },
-         "repeatDirection": "h"
-        },
         {
          "type": "timeseries",
          "transparent": false,
@@ -4151,6 +4169,64 @@ data:
          "id": 51,
          "targets": [
           {
+           "expr": "max by (phase) (fedtrain_round_duration_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "A",
+           "instant": false,
+           "range": true,
+           "legendFormat": "{{phase}}"
+          },
+          {
+           "expr": "max(fedtrain_round_overhead_seconds{namespace=\"$namespace\",training=\"$training\"})",
+           "refId": "B",
+           "instant": false,
+           "range": true,
+           "legendFormat": "not training"
+          }
+         ],
+         "title": "Phases of the last round",
+         "description": "Time that the last round spent in each phase. Evaluating overlaps the next round.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 100
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "timeseries",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "legend": {
+           "displayMode": "list",
+           "placement": "bottom",
+           "showLegend": true,
+           "calcs": []
+          },
+          "tooltip": {
+           "mode": "multi",
+           "sort": "asc"
+          }
+         },
+         "fieldConfig": {
+          "defaults": {
+           "unit": "s",
+           "min": 0,
+           "custom": {
+            "lineWidth": 1,
+            "fillOpacity": 10
+           }
+          },
+          "overrides": []
+         },
+         "id": 52,
+         "targets": [
+          {
            "expr": "max by (use) (fedtrain_round_accelerator_seconds{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"use\", \"none\", \"\", \"\")",
            "refId": "A",
            "instant": false,
@@ -4168,7 +4244,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 92
+          "y": 100
          },
          "repeatDirection": "h"
         },
@@ -4199,7 +4275,7 @@ data:
           },
           "overrides": []
          },
-         "id": 52,
+         "id": 53,
          "targets": [
           {
            "expr": "max(fedtrain_exchange_free_bytes{namespace=\"$namespace\",training=\"$training\"})",
@@ -4226,7 +4302,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 92
+          "y": 100
          },
          "repeatDirection": "h"
         },
@@ -4274,7 +4350,7 @@ data:
            }
           ]
          },
-         "id": 53,
+         "id": 54,
          "targets": [
           {
            "expr": "max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -4301,7 +4377,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 100
+          "y": 108
          },
          "repeatDirection": "h"
         },
@@ -4332,7 +4408,7 @@ data:
           },
           "overrides": []
          },
-         "id": 54,
+         "id": 55,
          "targets": [
           {
            "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"})",
@@ -4359,7 +4435,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 100
+          "y": 108
          },
          "repeatDirection": "h"
         },
@@ -4390,7 +4466,7 @@ data:
           },
           "overrides": []
          },
-         "id": 55,
+         "id": 56,
          "targets": [
           {
            "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"}) / max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -4410,7 +4486,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 100
+          "y": 108
          },
          "repeatDirection": "h"
         }
@@ -4420,7 +4496,7 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 91
+        "y": 99
        }
       }
      ],
@@ -8052,6 +8128,21 @@ spec:
                       initial model on its own data for as many rounds (with shared noise, at most
                       10 ordinary ones), and reports only its metrics, or keeps them with privacy.budget.
                       This doubles the participants'' work.'
+                  memorization:
+                    description: Checks with each evaluation whether the model repeats training records,
+                      for the recipe SFT. The passages stay with each participant, and only counts
+                      and an AUC become metrics.
+                    properties:
+                      records:
+                        default: 200
+                        description: 'Size of the random samples of training records and of test records.
+                          Up to half as many of the most duplicated training records are checked as
+                          well. Default: 200.'
+                        maximum: 10000
+                        minimum: 10
+                        title: number of records
+                        type: integer
+                    type: object
                   lessIsBetter:
                     default:
                     - loss
@@ -8855,6 +8946,23 @@ spec:
                 || has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut))'
               message: has no records to measure personalization.fineTune on; add testFiles or holdOut
               fieldPath: .recipe.data
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (has(self.recipe)
+                && self.recipe.name in [''SFT''])'
+              message: needs the recipe SFT; remove it
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!has(self.recipe)
+                || has(self.recipe.data.files))'
+              message: looks at the training records; name them in recipe.data.files
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!has(self.evaluation.evaluator))'
+              message: does not work with evaluation.evaluator, who has no training records; remove
+                one of them
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!(has(self.privacy)
+                && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which would not cover its figures;
+                remove it
+              fieldPath: .evaluation.memorization
             - rule: has(self.recipe) || self.participants.all(p, !has(p.recipe))
               message: recipe changes spec.recipe, which is missing; add it, or remove the participant's
               fieldPath: .participants
@@ -9830,7 +9938,8 @@ spec:
                       description: Number of the round that published the model.
                       type: integer
                     metrics:
-                      description: The main metric and up to two others, as status.metrics had them.
+                      description: The main metric, up to two others and any on memorization, as status.metrics
+                        had them.
                       maxProperties: 20
                       type: object
                       additionalProperties:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.cli.commands.init.tuning import choose_tuning
+from fedoperator.cli.commands.init.tuning import choose_check, choose_tuning
 
 
 def count_seen(recipe, records):
@@ -27,3 +27,13 @@ def test_a_slow_recipe_repeats_a_small_table_and_stops_early_on_a_large_one(reci
     assert count_seen(recipe, [10, 10]) > 10 * epochs
     assert count_seen(recipe, [400, 200]) == 400 * epochs
     assert count_seen(recipe, [10**4] * 2) == count_seen(recipe, [10**6] * 2) < 10**4
+
+
+@pytest.mark.parametrize("rounds", [3, 4, 5, 8, 12, 31])
+def test_three_checked_models_remain(rounds):
+    chosen = choose_check("SFT", [20, 50], rounds)
+    every, kept = chosen["evaluation"]["every"], range(1, rounds + 1)[-chosen["keep"]["last"] :]
+    assert len([number for number in kept if number % every == 0 or number == rounds]) == 3
+    assert chosen["evaluation"]["memorization"]["records"] >= 20
+    assert choose_check("SFT", [19, 50], rounds) == {}
+    assert choose_check("TextClassification", [20, 50], rounds) == {}

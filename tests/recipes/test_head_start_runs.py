@@ -1,18 +1,15 @@
 """Trainings with a head start under `fedtrain run`: with two ranks, killed, and at a site."""
 
 import json
-import subprocess
 
 import numpy as np
 import pytest
-import yaml
 
 from benchmarks.harness.coordinator import until
-from fedoperator.protocol import keys
-from fedoperator.runtime import local_commands, processes
 from fedtrain.files.tensorfile import TensorFile
 from tests.support.recipes.sft import a_model, a_tokenizer, distance
-from tests.support.sealing_commands import ABOUT, command, ended
+from tests.support.recipes.sites import Sites, read_logs, write_training
+from tests.support.sealing_commands import ended
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -77,17 +74,6 @@ def folder(tmp_path):
     return tmp_path
 
 
-def write_training(folder, *others, **spec):
-    spec = {"pods": "Resident", "weight": {"by": "Tokens"}, "optimizerState": "Keep", **spec}
-    spec["model"] = {"base": {"claimName": "base"}}
-    training = {**ABOUT, "kind": "FederatedTraining", "metadata": {"name": "tiny"}, "spec": spec}
-    (folder / "federation.yaml").write_text(yaml.safe_dump_all([training, *others]))
-
-
-def read_logs(out):
-    return "".join(path.read_text() for path in sorted((out / "logs").glob("*")))
-
-
 def read_model(out, number):
     (path,) = out.glob(f"exchange/**/global/{number}/*/model.safetensors")
     with TensorFile.open(path) as file:
@@ -130,59 +116,6 @@ def test_two_ranks_learn_what_one_does_without_it_even_if_they_are_killed(folder
     assert "taking a head start into round 3" in log
     assert (folder / "killed").exists()
     assert distance(ahead, plain) < 1e-3
-
-
-class Sites:
-    """A coordinator and the agent of north. The participants at other sites never report."""
-
-    def __init__(self, folder):
-        self.folder, self.started = folder, []
-
-    def start(self, names, *options, **spec):
-        folder, documents = self.folder, []
-        for name in names:
-            (folder / name).mkdir()
-            (folder / name / "key").write_text(key := keys.generate_key())
-            site = {"metadata": {"name": name}, "spec": {"keys": [keys.hash_key(key)]}}
-            documents.append({**ABOUT, "kind": "FederatedSite", **site})
-        participants = [{"name": name, "site": name} for name in names]
-        quorum = {"minimum": len(names), "deadline": "1h"}
-        write_training(folder, *documents, participants=participants, quorum=quorum, **spec)
-        address = f"127.0.0.1:{local_commands.free_port()}"
-        self._run("out", "run", "federation.yaml", f"--listen={address}")
-        agent = ("site", "run", f"http://{address}", "--name=north", "--scripts=.")
-        self._run("north", *agent, *options)
-
-    def _run(self, out, *words):
-        with (self.folder / f"{out}.log").open("w") as log:
-            words, streams = command(*words, f"--out={out}"), {"stdout": log, "stderr": log}
-            process = subprocess.Popen(words, cwd=self.folder, stdin=subprocess.DEVNULL, **streams)
-        self.started.append(process)
-
-    def answer(self, *options):
-        """Answer the request as the owner, and return what it has shown."""
-        until((self.folder / "north/consents/tiny.north.yaml").exists, 120)
-        words = command("consent", "tiny.north", "--out=north", *options)
-        return subprocess.check_output(
-            words, cwd=self.folder, input="yes\n", text=True, timeout=120
-        )
-
-    @property
-    def log(self):
-        return read_logs(self.folder / "north")
-
-    @property
-    def scripts(self):
-        return processes.find_marked(str(self.folder / "north/children"))
-
-    def close(self):
-        for process in self.started:
-            process.kill()
-            process.wait(30)
-        for out in ("out", "north"):
-            processes.kill(str(self.folder / out / "children"))
-            print((self.folder / f"{out}.log").read_text())
-        print(self.log)
 
 
 @pytest.fixture

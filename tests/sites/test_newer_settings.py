@@ -69,6 +69,16 @@ def test_reading_images_needs_a_new_consent_whose_request_says_so():
     assert any("reads the images" in line for line in describe(seeing) - describe(plain))
 
 
+@pytest.mark.promise
+def test_checking_for_repeated_records_needs_a_new_consent():
+    plain = an_offer_with()
+    checking = an_offer(
+        {}, command=plain.trainer.command, args=[*plain.trainer.args, "--memorization=9"]
+    )
+    assert "--memorization" in str(find_blockers(a_consent(plain), checking, datetime.now(UTC)))
+    assert checking.version > VERSION
+
+
 @pytest.mark.processes
 def test_a_released_agent_and_image_are_told_to_upgrade(tmp_path):
     offers = [an_offer_with(), *(an_offer_with(**{k: v}) for k, v in SETTINGS.items())]

@@ -6232,6 +6232,21 @@ spec:
                       initial model on its own data for as many rounds (with shared noise, at most
                       10 ordinary ones), and reports only its metrics, or keeps them with privacy.budget.
                       This doubles the participants'' work.'
+                  memorization:
+                    description: Checks with each evaluation whether the model repeats training records,
+                      for the recipe SFT. The passages stay with each participant, and only counts
+                      and an AUC become metrics.
+                    properties:
+                      records:
+                        default: 200
+                        description: 'Size of the random samples of training records and of test records.
+                          Up to half as many of the most duplicated training records are checked as
+                          well. Default: 200.'
+                        maximum: 10000
+                        minimum: 10
+                        title: number of records
+                        type: integer
+                    type: object
                   lessIsBetter:
                     default:
                     - loss
@@ -7035,6 +7050,23 @@ spec:
                 || has(self.recipe.data.testFiles) || has(self.recipe.data.holdOut))'
               message: has no records to measure personalization.fineTune on; add testFiles or holdOut
               fieldPath: .recipe.data
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (has(self.recipe)
+                && self.recipe.name in [''SFT''])'
+              message: needs the recipe SFT; remove it
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!has(self.recipe)
+                || has(self.recipe.data.files))'
+              message: looks at the training records; name them in recipe.data.files
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!has(self.evaluation.evaluator))'
+              message: does not work with evaluation.evaluator, who has no training records; remove
+                one of them
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!(has(self.privacy)
+                && has(self.privacy.budget)))'
+              message: does not work with spec.privacy.budget, which would not cover its figures;
+                remove it
+              fieldPath: .evaluation.memorization
             - rule: has(self.recipe) || self.participants.all(p, !has(p.recipe))
               message: recipe changes spec.recipe, which is missing; add it, or remove the participant's
               fieldPath: .participants
@@ -8010,7 +8042,8 @@ spec:
                       description: Number of the round that published the model.
                       type: integer
                     metrics:
-                      description: The main metric and up to two others, as status.metrics had them.
+                      description: The main metric, up to two others and any on memorization, as status.metrics
+                        had them.
                       maxProperties: 20
                       type: object
                       additionalProperties:

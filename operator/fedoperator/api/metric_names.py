@@ -2,6 +2,8 @@
 
 import re
 
+from fedtrain.contract import MEMORIZATION_METRICS
+
 _LOWER = "loss|perplexity|ppl|nll|cross_entropy|error(_rate)?|r?msl?e|mae|s?mape|wer|cer|ece|brier"
 _HIGHER = (
     "acc|accuracy|accuracies|exact_match|f1|auc|auroc|auprc|precision|recall|sensitivity"
@@ -19,6 +21,8 @@ def normalize(name: str) -> str:
 
 def guess_less_is_better(name: str) -> bool | None:
     """The direction that a name suggests, or None if it is unknown or negated, like `neg_mse`."""
+    if name in MEMORIZATION_METRICS:
+        return True
     words = normalize(name)
     if not _NEGATION.search(words):
         for known, less in ((_LOWER, True), (_HIGHER, False)):

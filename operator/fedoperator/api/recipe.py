@@ -160,8 +160,11 @@ def _refuse_with_plain_text(setting: str, is_set: str) -> Rule:
 
 
 _HAS_IMAGES = "has(self.images) && self.images"
+_OUTSIDE = {name for name, option in RECIPE_OPTIONS.items() if option.outside}
 _ATTRIBUTES = {name: to_snake(name) for name in RECIPE_OPTIONS}
-_SETTINGS = dict.fromkeys(setting for info in RECIPES.values() for setting in info.settings)
+_SETTINGS = dict.fromkeys(
+    setting for info in RECIPES.values() for setting in info.settings if setting not in _OUTSIDE
+)
 
 
 class Recipe(Model):
@@ -367,6 +370,7 @@ class Recipe(Model):
             "labelMap": merge_label_maps(self.data.label_map, override.label_map),
             "encoding": override.encoding or self.data.encoding,
             "microBatchSize": override.micro_batch_size or self.micro_batch_size,
+            **dict.fromkeys(_OUTSIDE),
         }
         for name, option in self.info.options.items():
             arguments += option.write(

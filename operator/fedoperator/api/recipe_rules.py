@@ -68,6 +68,16 @@ def _has_patient_ids(spec: Any) -> bool:
     )
 
 
+def _check_memorization(cel: str, check: Callable[[Any], bool], message: str) -> Rule:
+    return Rule(
+        field="evaluation.memorization",
+        cel=f"!has(self.evaluation) || !has(self.evaluation.memorization) || ({cel})",
+        check=lambda spec: spec.memorization is None or check(spec),
+        message=message,
+    )
+
+
+_CHECKING = find_recipes_with("memorization")
 _EVALUATOR = "self.evaluation.evaluator"
 _NO_EVALUATOR = f"!has(self.evaluation) || !has({_EVALUATOR})"
 
@@ -231,6 +241,26 @@ RULES = (
             spec.fine_tune is None or spec.recipe.data.test_files or spec.recipe.data.hold_out
         ),
         "has no records to measure personalization.fineTune on; add testFiles or holdOut",
+    ),
+    _check_memorization(
+        f"has(self.recipe) && self.recipe.name in {_CHECKING}",
+        lambda spec: spec.recipe is not None and spec.recipe.name in _CHECKING,
+        f"needs the recipe {' or '.join(_CHECKING)}; remove it",
+    ),
+    _check_memorization(
+        "!has(self.recipe) || has(self.recipe.data.files)",
+        lambda spec: spec.recipe is None or spec.recipe.data.files is not None,
+        "looks at the training records; name them in recipe.data.files",
+    ),
+    _check_memorization(
+        f"!has({_EVALUATOR})",
+        lambda spec: spec.evaluator is None,
+        "does not work with evaluation.evaluator, who has no training records; remove one of them",
+    ),
+    _check_memorization(
+        f"!{_HAS_BUDGET}",
+        lambda spec: spec.budget is None,
+        "does not work with spec.privacy.budget, which would not cover its figures; remove it",
     ),
     Rule(
         field="participants",

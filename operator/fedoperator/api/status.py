@@ -81,7 +81,7 @@ class PastEvaluation(StatusModel):
     """Number of the round that published the model."""
 
     metrics: Metrics = {}
-    """The main metric and up to two others, as status.metrics had them."""
+    """The main metric, up to two others and any on memorization, as status.metrics had them."""
 
 
 class ParticipantValue(StatusModel):

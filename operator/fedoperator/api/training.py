@@ -44,7 +44,7 @@ from fedoperator.api.status import AssignedBy, TrainingStatus
 from fedoperator.api.strategy import StrategySpec
 from fedoperator.api.tracking import Tracking
 from fedoperator.api.trainer import Trainer, TrainerFields, TrainerOverride, merge_trainers
-from fedtrain.contract import EVALUATE_ONLY, GLOBAL_FOLDER_PATTERN, CodecSettings
+from fedtrain.contract import EVALUATE_ONLY, GLOBAL_FOLDER_PATTERN, RECIPE_OPTIONS, CodecSettings
 
 KIND = "FederatedTraining"
 PLURAL = "federatedtrainings"
@@ -374,6 +374,14 @@ class Evaluator(Model):
 _LESS_IS_BETTER = ["loss", "perplexity"]
 
 
+class MemorizationCheck(Model):
+    """Each participant checks whether the model repeats its training records."""
+
+    records: Annotated[int, Field(ge=10, le=10000, title="number of records")] = 200
+    """Size of the random samples of training records and of test records. Up to half as many of
+    the most duplicated training records are checked as well."""
+
+
 class Evaluation(Model):
     """Evaluate global models with the script's evaluate(). The last model is always evaluated."""
 
@@ -406,6 +414,10 @@ class Evaluation(Model):
     Alone: after the last round, each participant trains the initial model on its own data for as
     many rounds (with shared noise, at most 10 ordinary ones), and reports only its metrics, or
     keeps them with privacy.budget. This doubles the participants' work."""
+
+    memorization: MemorizationCheck | None = None
+    """Checks with each evaluation whether the model repeats training records, for the recipe SFT.
+    The passages stay with each participant, and only counts and an AUC become metrics."""
 
     less_is_better: Annotated[
         list[MetricName], Field(max_length=20, json_schema_extra={"x-kubernetes-list-type": "set"})
@@ -746,6 +758,10 @@ class TrainingSpec(Model):
         return None if set(listed) == set(_LESS_IS_BETTER) else False
 
     @property
+    def memorization(self) -> MemorizationCheck | None:
+        return self.evaluation.memorization if self.evaluation else None
+
+    @property
     def stopping(self) -> Stop | None:
         """spec.stop with its mode filled in from lessIsBetter, if the user gave none."""
         if self.stop is None:
@@ -775,7 +791,9 @@ class TrainingSpec(Model):
         if self.recipe is None:
             return trainer
         args = self.recipe.build_arguments(participant.recipe, lora=self.adapters is not None)
-        if self.only_evaluates and self.recipe.labels:
+        if self.memorization is not None:
+            args += RECIPE_OPTIONS["memorization"].write(self.memorization.records)
+        if self.only_evaluates and (self.recipe.labels or self.memorization):
             args.append(EVALUATE_ONLY)
         return trainer.replace(command=build_command(self.recipe.name), args=args)
 

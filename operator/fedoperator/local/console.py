@@ -29,8 +29,15 @@ from fedoperator.rounds.plan import Event
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts import gain, gain_text, guarantee, main_metric
-from fedtrain.contract import ANSWERS_FOLDER, Role, Stage, format_epsilon, training_folder
+from fedoperator.verdicts import gain, gain_text, guarantee, main_metric, memorization
+from fedtrain.contract import (
+    ANSWERS_FOLDER,
+    Role,
+    Stage,
+    drop_memorization,
+    format_epsilon,
+    training_folder,
+)
 
 _IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
 LONGEST_SILENCE = 8.0
@@ -291,6 +298,7 @@ def _keep_main(totals: Totals, score: str) -> Totals:
 def format_success(training: Training) -> str:
     """The outcome, with all metrics unless a table of baselines follows."""
     status, totals = training.status, Totals.from_training(training)
+    totals = replace(totals, metrics=drop_memorization(totals.metrics))
     totals = _keep_main(totals, status.score) if training.spec.baselines else totals
     metrics = totals.format() + status.metrics_note
     success = status_text.read_success(status)
@@ -318,7 +326,8 @@ def format_result(
     scores = scores_table.format_lines(scores_table.tabulate(training, [last]))
     baselines = own or format_closing(training)
     caveats = guarantee.judge_training(training).explain()
-    return "\n".join([summary, *location, *places, *baselines, *scores, *caveats])
+    repeats = memorization.format_lines(training, last)
+    return "\n".join([summary, *location, *places, *baselines, *scores, *caveats, *repeats])
 
 
 def format_answers(training: Training, folder: RunDir) -> list[str]:
@@ -326,7 +335,10 @@ def format_answers(training: Training, folder: RunDir) -> list[str]:
     own = training_folder(training.name, training.uid)
     paths = (folder.scratch(p.name) / own / p.name / ANSWERS_FOLDER for p in training.spec.parties)
     found = [str(path) for path in paths if path.is_dir()]
-    return [f"sample answers: {join_first(found, 3)}"] if found else []
+    what = "sample answers"
+    if training.spec.memorization is not None:
+        what = "repeated passages and any sample answers"
+    return [f"{what}: {join_first(found, 3)}"] if found else []
 
 
 def format_local_figures(

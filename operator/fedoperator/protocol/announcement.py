@@ -14,7 +14,7 @@ from fedoperator.protocol.notices import IDLE_PHASES, CardFacts, Introduction
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds import readiness
 from fedoperator.rounds.workloads import preview_workload
-from fedoperator.verdicts import guarantee, main_metric
+from fedoperator.verdicts import guarantee, main_metric, memorization
 from fedtrain.contract import ModelRef, split_digest
 
 
@@ -165,6 +165,7 @@ def _describe_final_model(training: Training) -> FinalModel | None:
         system_prompt=spec.recipe.system_prompt if spec.recipe else None,
         metric=goal.metric if goal else None,
         less_is_better=goal.less_is_better if goal else None,
+        checked=min(memorization.count_checked(training, model.round), len(spec.by_name)) or None,
     )
     digest = split_digest(model.digest)[0]
     return FinalModel(round=model.round, folder=model.folder, digest=digest, card=card)

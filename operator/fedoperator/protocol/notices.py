@@ -53,6 +53,7 @@ class CardFacts(Message):
         system_prompt: The recipe's system prompt. It is free text, so escape it.
         metric, less_is_better: The name (free text) and direction of the metric in `spec.stop` or
             `spec.keep`.
+        checked: How many participants have checked whether the model repeats their records.
     """
 
     base_hub: Annotated[str, Field(pattern=f"^({_HUB_PART}/)?{_HUB_PART}$")] | None = None
@@ -62,6 +63,7 @@ class CardFacts(Message):
     system_prompt: _Text | None = None
     metric: _Text | None = None
     less_is_better: StrictBool | None = None
+    checked: Annotated[StrictInt, Field(ge=1, le=10**6)] | None = None
 
     def is_omitted(self, key: str, value: object) -> bool:
         return value is None

@@ -8,6 +8,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns
+from fedtrain.contract import drop_memorization
 
 TITLE = "Scores by participant"
 
@@ -27,7 +28,7 @@ def tabulate(training: Training, records: Sequence[FederatedRound | None]) -> Sc
     tasks = [task for record in records if record for task in record.status.evaluation]
     if not spec.only_evaluates or not tasks:
         return None
-    names = sorted({name for task in tasks for name in task.metrics})
+    names = sorted({name for task in tasks for name in drop_memorization(task.metrics)})
     rows = [
         (task.name, str(task.samples or "-"), *(_format(task.metrics.get(n)) for n in names))
         for task in tasks

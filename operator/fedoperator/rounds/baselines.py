@@ -81,7 +81,7 @@ def _fill_column(
         if task.is_lost:
             why = f"{task.reason or task.state}: {task.message}"
             missing[column] = why[: min(300, _TEXT_BUDGET // cells)]
-        metrics = task.metrics if task.state == "Reported" else {}
+        metrics = contract.drop_memorization(task.metrics) if task.state == "Reported" else {}
         if column == "initial":
             metrics = drop_ties(metrics)
         metrics = size_limit.select_metrics(spec, metrics, limit)

@@ -3,19 +3,20 @@
 from fedoperator.api.label_scores import LabelScores
 from fedoperator.api.training import Training
 from fedoperator.rounds.totals import Totals
-from fedoperator.verdicts import by_label, gain, gain_text, guarantee
-from fedtrain.contract import LabelSection, TrainingFacts
+from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization
+from fedtrain.contract import CHECKED_PARTICIPANTS, LabelSection, TrainingFacts, drop_memorization
 
 
 def collect(training: Training, number: int) -> TrainingFacts:
     """The facts for the training's global model of the round `number`."""
     spec, status, totals = training.spec, training.status, Totals.from_training(training)
     is_evaluated = status.evaluated_round == number
-    metrics = status.metrics if is_evaluated else {}
+    metrics = drop_memorization(status.metrics) if is_evaluated else {}
+    checked = memorization.count_checked(training, number)
     return TrainingFacts(
         name=training.name,
         privacy=guarantee.describe_record(training),
-        metrics=metrics,
+        metrics=metrics | ({CHECKED_PARTICIPANTS: checked} if checked else {}),
         bases={name: totals.describe(name) for name in metrics},
         hub=status.base.hub if status.base else None,
         commit=status.base.commit if status.base else None,

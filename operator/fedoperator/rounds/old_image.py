@@ -39,8 +39,8 @@ def has_import_hint(problem: Problem) -> bool:
 def explain_failure(problem: Problem) -> Problem | None:
     """The problem with the fields at fault and the remedy, or None if it has another cause."""
     refused = {word.partition("=")[0] for word in problem.message.partition(_REFUSAL)[2].split()}
-    settings = (name for name, one in RECIPE_OPTIONS.items() if one.name in refused)
-    fields = [f"recipe.{name_field(name)}" for name in settings]
+    options = {name: one for name, one in RECIPE_OPTIONS.items() if one.name in refused}
+    fields = [one.outside or f"recipe.{name_field(name)}" for name, one in options.items()]
     if problem.reason == "SchemaMismatch" and _TOKEN_ROWS.search(problem.message):
         fields = ["the token embeddings that this adapter trains"]
     if not fields:

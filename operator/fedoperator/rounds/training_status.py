@@ -57,7 +57,7 @@ from fedoperator.rounds.observed import (
     Problem,
 )
 from fedoperator.rounds.quorum import QuorumState
-from fedoperator.verdicts import main_metric
+from fedoperator.verdicts import main_metric, memorization
 from fedtrain.contract import Role
 
 _TRANSIENT = frozenset({"Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"})
@@ -206,6 +206,7 @@ def _list_evaluations(training: Training, new: Sequence[FederatedRound]) -> list
     known = {one.round: one for one in training.status.evaluations or ()}
     for rnd in new:
         names = main_metric.rank([rnd.status.metrics], training.spec)[:3]
+        names += [name for name in memorization.BY_ROUND if name in rnd.status.metrics]
         metrics = {name: rnd.status.metrics[name] for name in names}
         known[rnd.spec.round] = PastEvaluation(round=rnd.spec.round, metrics=metrics)
     return [known[number] for number in sorted(known)[-MAX_EVALUATIONS:]]

@@ -15,13 +15,16 @@ from typing import Any
 import yaml
 
 from fedtrain.cards import card_code, card_serving
+from fedtrain.cards.export_files import ModelKind, describe_export
 from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import (
+    CHECKED_PARTICIPANTS,
     GUARANTEE_VERSION,
     GUARANTEE_VOID,
     HEAD_CONFIG_FILE,
     HISTORY_FILE,
     MANIFEST_FILE,
+    MEMORIZATION_LIMITS,
     NO_PRIVACY,
     REHEARSAL,
     SCHEMA_FILE,
@@ -30,6 +33,7 @@ from fedtrain.contract import (
     TrainingFacts,
     TrainingRecord,
     decode_history,
+    drop_memorization,
     encode_history,
     explain_overlap,
     is_without_noise,
@@ -89,6 +93,7 @@ def write_card(folder: Path, out: Path, origin: TrainingFacts | None, base: str 
         history=history,
         code=card_code.choose_code(out, origin.system_prompt if origin else None),
         serving=card_serving.describe_serving(out),
+        generates=describe_export(out).kind in (ModelKind.CAUSAL, ModelKind.TEXT_TO_TEXT),
         is_fine_tuned=(folder / _FINE_TUNING_METRICS).exists() and not manifest.get("accepted"),
     )
     (out / FILE).write_text(card, encoding="utf-8")
@@ -103,6 +108,7 @@ def render_card(
     history: Sequence[TrainingRecord] = (),
     code: str | None = None,
     serving: str | None = None,
+    generates: bool = False,
     is_fine_tuned: bool = False,
 ) -> str:
     """The card's text. `base` is the base model's name on the Hub and its revision, if known.
@@ -139,7 +145,7 @@ def render_card(
     }
     if origin is not None:
         rows["Settings"] = "; ".join(origin.settings or ()) or None
-        for metric, value in sorted(origin.metrics.items()):
+        for metric, value in sorted(drop_memorization(origin.metrics).items()):
             rows[f"Metric {metric}"] = f"{value:.4g}, {origin.bases.get(metric, '')}".rstrip(", ")
     if origin is not None and not is_fine_tuned:
         for heading, text in origin.verdict:
@@ -153,6 +159,8 @@ def render_card(
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
         *_render_history([*earlier, own]),
     ]
+    if generates:
+        lines.append(_describe_check(origin, manifest["round"], is_fine_tuned=is_fine_tuned))
     if origin is not None and origin.labels is not None and not is_fine_tuned:
         lines += _render_labels(origin.labels)
     if code is not None:
@@ -210,6 +218,21 @@ def _qualify(record: TrainingRecord) -> str | None:
     if record.is_early and not _shares_noise(record):  # which those versions refuse
         return f"{stated}, but do not rely on it: the noise may come from fedtrain before 0.3.0"
     return f"{stated}; provided that every participant ran {GUARANTEE_VERSION}"
+
+
+def _describe_check(origin: TrainingFacts | None, number: int, *, is_fine_tuned: bool) -> str:
+    """Who has checked whether the model repeats records. The results belong to their owners."""
+    risk = "\nA model that was trained without a privacy budget can repeat its training records."
+    if origin is None:
+        return f"{risk} The files that this card was made from record no check for that."
+    count = 0 if is_fine_tuned else int(origin.metrics.get(CHECKED_PARTICIPANTS, 0))
+    if not count:
+        return f"{risk} **No check for that was reported for this model.**"
+    who = "1 participant" if count == 1 else f"{count} participants"
+    return (
+        f"{risk} This model, of round {number}, was checked for that at {who}. **This card does "
+        f"not say what was found**, so ask them before you release it. {MEMORIZATION_LIMITS}"
+    )
 
 
 def _shares_noise(record: TrainingRecord) -> bool:

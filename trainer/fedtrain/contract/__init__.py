@@ -21,6 +21,7 @@ from fedtrain.contract.label_counts import *
 from fedtrain.contract.label_scores import *
 from fedtrain.contract.local_only import *
 from fedtrain.contract.log_marks import *
+from fedtrain.contract.memorization import *
 from fedtrain.contract.pacing import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *

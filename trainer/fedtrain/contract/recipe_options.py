@@ -54,6 +54,7 @@ class RecipeOption:
         is_reported: Whether a reader of the scores needs to know it.
         description: If there is one, the option is a field of `spec.recipe` with this text.
             Otherwise `fedoperator.api.recipe` declares the field, for the rules that read it.
+        outside: The field of the spec that sets it, if that is not in `spec.recipe`.
         default: The value that the recipe gets if the field is not set.
         choices: The values that such a field of the kind `text` may have.
         bounds: The lowest and the highest value of such a field, if it is a `count` or `number`.
@@ -67,6 +68,7 @@ class RecipeOption:
     is_exported: bool = False
     is_reported: bool = False
     description: str = ""
+    outside: str = ""
     default: Any = None
     choices: tuple[str, ...] = ()
     bounds: tuple[float, float] = (1, 65536)

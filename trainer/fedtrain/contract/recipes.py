@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from fedtrain.contract.memorization import MEMORIZATION_METRICS
 from fedtrain.contract.recipe_options import COMMON_OPTIONS, RecipeOption
 
 __all__ = [
@@ -280,6 +281,15 @@ RECIPES: Mapping[str, RecipeInfo] = {
                 request="It works with images of at most {} pixels on each side.",
                 is_exported=True,
                 is_reported=True,
+            ),
+            "memorization": RecipeOption(
+                "--memorization",
+                "count",
+                5,
+                request="Each evaluation also reads your training files, and checks whether the "
+                "model repeats a sample of {} records. The passages stay at your site. Unless you "
+                f"hold them back, these metrics leave: {', '.join(MEMORIZATION_METRICS)}.",
+                outside="evaluation.memorization",
             ),
         },
         predicts_tokens=True,

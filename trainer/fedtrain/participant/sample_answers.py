@@ -3,7 +3,7 @@
 $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/answers/<model>.txt
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -32,24 +32,29 @@ class SampleAnswers:
 
     def save(self, task: ParticipantTask) -> None:
         """Replace the earlier answers of the task's model. The scores outlive a full volume."""
-        model = _name_model(task)
-        file = round_state.home_folder(task) / ANSWERS_FOLDER / f"{model}.txt"
+        model = name_model(task)
         lines = [f"Model: {model}, round {task.round}"]
         for sample in self.samples:
-            lines += ["", *_format_sample(sample)]
-        try:
-            make_folder(file.parent)
-            atomic.replace_file(file, "\n".join(lines) + "\n")
-        except OSError as error:
-            note = f"cannot write the sample answers to {file}: {error.strerror}"
-        else:
-            note = f"sample answers stay at this participant, in {file}"
-        # With a budget, the log must not show whether the records let the evaluation get this far.
-        if task.budget is None:
-            log(note)
+            lines += ["", *format_fields(sample._asdict())]
+        save_lines(task, f"{model}.txt", lines, "sample answers")
 
 
-def _name_model(task: ParticipantTask) -> str:
+def save_lines(task: ParticipantTask, name: str, lines: Sequence[str], what: str) -> None:
+    """Write the file `name` for the owner of the data, and log only where `what` is."""
+    file = round_state.home_folder(task) / ANSWERS_FOLDER / name
+    try:
+        make_folder(file.parent)
+        atomic.replace_file(file, "\n".join(lines) + "\n")
+    except OSError as error:
+        note = f"cannot write the {what} to {file}: {error.strerror}"
+    else:
+        note = f"{what} stay at this participant, in {file}"
+    # With a budget, the log must not show whether the records let the evaluation get this far.
+    if task.budget is None:
+        log(note)
+
+
+def name_model(task: ParticipantTask) -> str:
     if task.role is Role.PERSONALIZE:
         return "adapted"
     if Path(task.output).name.startswith(ALONE_LABEL):
@@ -57,10 +62,10 @@ def _name_model(task: ParticipantTask) -> str:
     return "together" if task.round else "initial"
 
 
-def _format_sample(sample: Sample) -> Iterator[str]:
+def format_fields(fields: Mapping[str, str]) -> Iterator[str]:
     """Each line begins with its label, and has no tab or other control character, so it is neither
     a formula in a spreadsheet nor a command to a terminal."""
-    for label, text in sample._asdict().items():
+    for label, text in fields.items():
         half = _TEXT_LIMIT // 2
         shown = text if len(text) <= _TEXT_LIMIT else f"{text[:half]} ... {text[-half:]}"
         for line in shown.splitlines() or [""]:

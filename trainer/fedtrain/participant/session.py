@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from types import MappingProxyType
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     from fedtrain.privacy.private_round import PrivateRound
 
 Evaluate = Callable[[Any], Mapping[str, Any]]
+evaluated_task: ContextVar[ParticipantTask | None] = ContextVar("evaluated_task", default=None)
+"""The task that has called `evaluate` last, for a recipe."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -338,6 +341,7 @@ class Session:
         evaluate = _check_evaluate(evaluate)
         private = self.store.task.budget is not None
         tracker.enter(Stage.EVALUATING)
+        evaluated_task.set(self.store.task)
         result = evaluate(self.model)
         metrics, samples = parse_evaluation(result, private=private)
         answers = result.get("answers")

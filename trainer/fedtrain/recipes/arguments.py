@@ -36,7 +36,8 @@ def parse_arguments(recipe: str, argv: Sequence[str] | None) -> dict[str, Any]:
     add(EVALUATE_ONLY, action="store_true", help="score the model as it is, and never train")
     add("--lora", action="store_true", help="train a LoRA adapter instead of all weights")
     for setting, option in info.options.items():
-        add(option.name, help=f"the value of recipe.{name_field(setting)}", **_declare(option))
+        field = option.outside or f"recipe.{name_field(setting)}"
+        add(option.name, help=f"the value of {field}", **_declare(option))
     given = vars(parser.parse_args(argv))
     for option in info.options.values():
         if option.kind in ("list", "map"):

@@ -10,6 +10,7 @@ from fedoperator.report.widgets import paragraph
 from fedoperator.verdicts import gain, gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
+from fedtrain.contract import Memorization, drop_memorization
 
 _MEANING = (
     "Alone is the model that this training started from, trained further by your site on its own "
@@ -90,7 +91,7 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
             *(Exact(one.get(metric)) for one in columns),
             _name_verdict(scores, metric, outcome.criterion),
         ]
-        for metric in sorted({metric for one in columns for metric in one})
+        for metric in sorted({metric for one in columns for metric in drop_memorization(one)})
     ]
     verdict = f"{participant}: {finding.verdict}" if len(outcome.scores) > 1 else finding.verdict
     key, caption = f"scores-{outcome.uid}-{participant}", f"On the test data of {participant}"
@@ -99,8 +100,21 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
             element("p", verdict, class_=f"big verdict {finding.tone}"),
             paragraph(finding.text),
             markup.table(key, caption, headers, rows) if rows else None,
+            _render_repeats(scores),
         ]
     )
+
+
+def _render_repeats(scores: Measured) -> Raw | None:
+    if (found := Memorization.from_metrics(scores.together)) is None:
+        return None
+    where = paragraph(
+        "To read the passages, also for earlier models, run ",
+        Code("fedtrain site passages"),
+        " where your agent runs.",
+    )
+    title = element("p", element("b", "Does the model repeat your records?"))
+    return join([title, *map(paragraph, found.explain()), where])
 
 
 def _name_verdict(scores: Measured, metric: str, own: Criterion | None) -> str:

@@ -6,8 +6,8 @@ from fedoperator.common.formatting import join_names
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
 from fedoperator.rounds import status_text
-from fedoperator.verdicts import guarantee
-from fedtrain.contract import GUARANTEE_VERSION, describe_shared_noise
+from fedoperator.verdicts import guarantee, memorization
+from fedtrain.contract import GUARANTEE_VERSION, MEMORIZATION_LIMITS, describe_shared_noise
 
 
 def list_measures(training: Training) -> list[str]:
@@ -37,7 +37,13 @@ def render(training: Training) -> Raw:
     return widgets.card(
         "Which protection is in force?",
         widgets.answer(headline, sent),
-        widgets.facts([*rows, ("Where the data is", _describe_places(spec))]),
+        widgets.facts(
+            [
+                *rows,
+                ("Repeated records", _describe_repeats(training)),
+                ("Where the data is", _describe_places(spec)),
+            ]
+        ),
         tone="plain" if hides and not found.caveat else "warn",
         key="privacy",
     )
@@ -113,6 +119,20 @@ def _describe_signatures(spec: TrainingSpec) -> Cell:
             ".",
         ]
     )
+
+
+def _describe_repeats(training: Training) -> Cell:
+    spec = training.spec
+    if lines := memorization.describe_rounds(training):
+        models = (widgets.paragraph(f"The model of {line}.") for line in lines)
+        return markup.join(
+            [*models, markup.note(f"An AUC of 0.5 is chance. {MEMORIZATION_LIMITS}")]
+        )
+    if spec.memorization is not None:
+        return "No figures have been reported."
+    if spec.recipe is not None and spec.recipe.info.generates and spec.budget is None:
+        return "Not checked. The model may repeat records; see evaluation.memorization."
+    return None
 
 
 def _describe_places(spec: TrainingSpec) -> str:

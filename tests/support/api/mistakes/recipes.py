@@ -21,6 +21,7 @@ NO_PATIENTS = (
     "columns.patient, or set oneRecordPerPatient if no person has two records"
 )
 BY_TOKENS = {"weight": {"by": "Tokens"}}
+TESTED = {"files": ["a"], "testFiles": ["b"]}
 BY_PATIENT = {"files": ["train.*"], "columns": {"patient": "id"}}
 BUDGET = participants(*(DATA | {"scratch": {"claimName": name}} for name in "ns")) | {
     "privacy": {"budget": {"epsilon": 3, "delta": 1e-5}}
@@ -207,6 +208,42 @@ OF_RECIPES = (
             "spec.recipe.images: does not work with spec.privacy.budget, which covers only text so "
             "far; remove it",
         ),
+    ),
+    *(
+        Mistake(
+            f"a check for memorization with {what}",
+            fields | {"evaluation": {"memorization": {}, **more}},
+            (f"spec.evaluation.memorization: {message}",),
+        )
+        for what, fields, more, message in (
+            ("a script", {}, {}, "needs the recipe SFT; remove it"),
+            (
+                "a classifier",
+                with_recipe(name="TextClassification", labels=["a", "b"], data=TESTED),
+                {},
+                "needs the recipe SFT; remove it",
+            ),
+            (
+                "a privacy budget",
+                with_recipe(data=TESTED | BY_PATIENT) | BUDGET,
+                {},
+                "does not work with spec.privacy.budget, which would not cover its figures; "
+                "remove it",
+            ),
+            (
+                "an evaluator",
+                with_recipe(data=TESTED),
+                {"evaluator": {"name": "judge", "data": {"claimName": "judge"}}},
+                "does not work with evaluation.evaluator, who has no training records; remove one "
+                "of them",
+            ),
+            (
+                "only test files",
+                with_recipe(data={"testFiles": ["b"]}) | {"rounds": 0},
+                {},
+                "looks at the training records; name them in recipe.data.files",
+            ),
+        )
     ),
     Mistake(
         "a duration with a privacy budget",

@@ -19,6 +19,7 @@ from fedtrain.recipes.data.holdout import is_held_out
 from fedtrain.recipes.data.images import BadImage, SharedImages
 from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.options import DataOptions
+from fedtrain.recipes.data.places import write_places
 from fedtrain.recipes.data.record_types import (
     DamagedRecord,
     Document,
@@ -89,6 +90,7 @@ class TokenizePass:
             write_tokens(piece / "held") as hold_out,
             write_hashes(piece / "kept") as note_kept,
             write_hashes(piece / "held") as note_held,
+            write_places(piece / "kept") as place_kept,
         ):
             for name, record in records:
                 report.add(record)
@@ -110,6 +112,8 @@ class TokenizePass:
                 person = self._number_person(known, found, name, record)
                 for window in found.record.list_windows():
                     (hold_out if found.is_held_out else keep)(window, person)
+                    if not found.is_held_out:
+                        place_kept(record.location)
                     tally.stored["held" if found.is_held_out else "kept"] += 1
                 (note_held if found.is_held_out else note_kept)(found.record.key)
                 contents.add(found.record, record.location)

@@ -67,7 +67,7 @@ class AnswerScorer(Scorer):
                 raise ContractError("NoEvaluate", f"{problem}; remove recipe.maxNewTokens")
         most = self.recipe.settings.max_test_records
         if most is not None and most < len(chosen):
-            chosen = sorted(sorted(chosen, key=lambda at: _hash_record(records[at]))[:most])
+            chosen = sorted(sorted(chosen, key=lambda at: hash_record(records[at]))[:most])
         return Subset(records, chosen)
 
     @torch.no_grad()
@@ -204,7 +204,7 @@ class AnswerScorer(Scorer):
         return self.replies_class(self.recipe.tokenizer, self._frame)
 
 
-def _hash_record(record: Record) -> bytes:
+def hash_record(record: Record) -> bytes:
     digest = blake3(np.array([*record["input_ids"], *record["labels"]], "<i4").tobytes())
     for image in record.get("images", ()):
         digest.update(image.digest.encode())

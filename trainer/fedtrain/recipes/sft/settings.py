@@ -17,3 +17,4 @@ class SFTSettings(Settings):
     cache_prefix: bool
     images: bool
     image_size: int | None
+    memorization: int | None

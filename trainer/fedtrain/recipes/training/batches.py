@@ -55,7 +55,8 @@ class RoundBatches:
 
     def __iter__(self) -> Iterator[Batch]:
         taken = min(self.count, self.done * self.batch_size)
-        order = itertools.islice(self._shuffle(self.start + taken), self.count - taken)
+        shuffled = shuffle_epochs(len(self.records), self.seed, self.start + taken)
+        order = itertools.islice(shuffled, self.count - taken)
         while step := list(itertools.islice(order, self.batch_size)):
             records = sorted((self.records[index] for index in step), key=count_tokens)
             if self.balances:
@@ -64,12 +65,14 @@ class RoundBatches:
                 own = records[self.rank :: self.world]
             yield (self.collate or pad_records)(own)
 
-    def _shuffle(self, skipped: int) -> Iterator[int]:
-        generator = torch.Generator().manual_seed(self.seed)
-        while True:
-            epoch = torch.randperm(len(self.records), generator=generator).numpy()
-            yield from map(int, epoch[skipped:])
-            skipped = max(0, skipped - len(epoch))
+
+def shuffle_epochs(available: int, seed: int, skipped: int) -> Iterator[int]:
+    """The indexes of the records in one epoch after another, without the first `skipped`."""
+    generator = torch.Generator().manual_seed(seed)
+    while True:
+        epoch = torch.randperm(available, generator=generator).numpy()
+        yield from map(int, epoch[skipped:])
+        skipped = max(0, skipped - len(epoch))
 
 
 def _balance_records(records: Sequence[Record], world: int) -> list[list[Record]]:

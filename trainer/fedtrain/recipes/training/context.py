@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from fedtrain.contract import (
+    HUB_ENV,
     MOUNT,
     READING,
     ROOT_ENV,
@@ -30,12 +31,14 @@ class TaskContext:
         task: The first task, or None outside a federation.
         is_local_only: Whether the process trains without noise in a training that has a budget.
         is_trial: Whether a site's owner tries the task, so that nothing of it leaves.
+        is_resident: Whether the process may get further tasks.
         adapter: An exported adapter, whose layers the model gets instead of those of the settings.
     """
 
     task: ParticipantTask | None = None
     is_local_only: bool = False
     is_trial: bool = False
+    is_resident: bool = False
     adapter: Path | None = None
 
     @property
@@ -85,5 +88,8 @@ class TaskContext:
 def read_context() -> TaskContext:
     """Raises ContractError (BadTask)."""
     return TaskContext(
-        task=read_task(), is_local_only=runs_local_only(), is_trial=trial_notes.is_trial()
+        task=read_task(),
+        is_local_only=runs_local_only(),
+        is_trial=trial_notes.is_trial(),
+        is_resident=bool(os.environ.get(HUB_ENV)),
     )

@@ -83,8 +83,9 @@ class OrdinaryLoop:
         self._fitted_tokens: int | None = None
         self.optimizer = create_optimizer(self._recipe.model)
 
-    def train_round(self, rnd: Round, records: Records, settings: Settings) -> None:
-        """Train and submit a round, or the rest of an interrupted one; collective."""
+    def train_round(self, rnd: Round, records: Records, settings: Settings) -> order.Slice:
+        """Train and submit a round, or the rest of an interrupted one, and return the records
+        that it had to train on; collective."""
         runner = self._runner
         ahead = get_head_start(rnd) if self._wants_head_start else None
         goes_ahead = ahead is not None and settings.seconds is not None and ahead.may_follow()
@@ -137,6 +138,7 @@ class OrdinaryLoop:
         rnd.submit(samples=samples, steps=taken, metrics=metrics)
         if ahead is not None and goes_ahead and rnd.number < settings.rounds:
             self._take_head_start(rnd, records, settings, ahead)
+        return own
 
     def _take_head_start(
         self, rnd: Round, records: Records, settings: Settings, ahead: HeadStart

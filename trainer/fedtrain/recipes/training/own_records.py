@@ -7,6 +7,7 @@ from typing import Any
 import fedtrain
 from fedtrain.contract import SCRATCH_ENV, Stage, training_folder
 from fedtrain.distributed.collective import get_rank
+from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions, Encoder, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
@@ -42,6 +43,14 @@ class OwnRecords:
         # An evaluator has test files only.
         _, tests = self._read_once(training=not self._recipe.settings.test_files)
         return tests
+
+    def read_splits(self) -> tuple[Split, Split]:
+        """The training records and the test records. Raises ContractError if one is not named."""
+        training, tests = self._read_once(training=True)
+        if training is None or tests is None:
+            needed = "recipe.data.files, and testFiles or holdOut"
+            raise ContractError("BadRecipe", f"evaluation.memorization needs {needed}")
+        return training, tests
 
     def prepare(self, split: Split) -> Records:
         """What the model gets of a split."""

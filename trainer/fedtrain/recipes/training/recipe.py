@@ -4,7 +4,7 @@ import functools
 from abc import ABC, abstractmethod
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from fedtrain.recipes.data import Encoder, TokenDataset
 from fedtrain.recipes.data.reader import Reader
@@ -15,7 +15,11 @@ from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.objective import Objective
 from fedtrain.recipes.training.order import Order
-from fedtrain.recipes.training.scorer import Scorer
+from fedtrain.recipes.training.scorer import Check, Scorer
+
+if TYPE_CHECKING:
+    from fedtrain.recipes.training.own_records import OwnRecords
+    from fedtrain.recipes.training.runner import ModelRunner
 
 S = TypeVar("S", bound=Settings)
 
@@ -71,6 +75,10 @@ class Recipe(ABC, Generic[S]):
     @abstractmethod
     def create_encoder(self, reader: Any) -> Encoder[Any, Any]:
         """The encoder of this model for an instance of `reader_class`."""
+
+    def create_check(self, runner: "ModelRunner", records: "OwnRecords") -> Check | None:
+        """What each evaluation without a budget checks besides its scores; collective."""
+        return None
 
     def list_optional_modules(self) -> Collection[Any]:
         """The modules that some passes use and others do not, whatever their rank."""

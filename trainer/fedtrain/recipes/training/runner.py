@@ -4,7 +4,7 @@ import contextlib
 import itertools
 import math
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -136,15 +136,18 @@ class ModelRunner:
         labels = [IGNORED] * len(record["input_ids"])
         return self.recipe.objective.collate([{**record, "labels": labels}])
 
-    def predict(self, records: Sequence[Record]) -> list[list[Any]]:
-        """For each record, `Scorer.predict` of its rows; collective if the model is sharded."""
-        objective, scorer = self.recipe.objective, self.recipe.scorer
+    def predict(
+        self, records: Sequence[Record], score: Callable[[Batch], Sequence[Any]] | None = None
+    ) -> list[list[Any]]:
+        """For each record, `score` or else `Scorer.predict` of its rows; collective if the model
+        is sharded."""
+        objective, score = self.recipe.objective, score or self.recipe.scorer.predict
         outputs: list[Any] = []
         parts = self.split(objective.collate(records), training=False)
         objective.prefetch(parts)
         for part in parts:
             with self.autocast():
-                outputs += scorer.predict(self.move(part))
+                outputs += score(self.move(part))
         by_record = [split_record(record) for record in records]
         order = order_rows([row for rows in by_record for row in rows], objective.rows_together)
         # The outputs of fillers come last, and have no row.

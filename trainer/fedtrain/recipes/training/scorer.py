@@ -3,12 +3,14 @@
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
-from fedtrain.recipes.data import Encoded
+from fedtrain.recipes.data import Encoded, Split
 from fedtrain.recipes.training.batches import Batch, Record, Records
 
 if TYPE_CHECKING:
+    from fedtrain.participant.round import Round
+    from fedtrain.recipes.training.order import Slice
     from fedtrain.recipes.training.recipe import Recipe
     from fedtrain.recipes.training.runner import ModelRunner
 
@@ -50,6 +52,14 @@ class Case:
     values: Mapping[str, object]
     asked: Encoded
     tested: Encoded | None
+
+
+class Check(Protocol):
+    """Adds figures about the training records to an evaluation. The methods are collective."""
+
+    def note_round(self, rnd: "Round", split: Split, trained: "Slice") -> None: ...
+
+    def measure(self) -> dict[str, float]: ...
 
 
 class Scorer(ABC):

@@ -8,6 +8,7 @@ import fedtrain
 from fedtrain.errors import ContractError, DataError
 from fedtrain.participant.round import Round
 from fedtrain.recipes.data import Split
+from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.evaluation import measure, measure_privately
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.own_records import OwnRecords
@@ -38,7 +39,7 @@ class Tasks(ABC):
         if warning := recipe.order.find_warning(rnd, settings, len(split.records), context):
             self._records.warn(warning)
         publish_files(split)
-        self.loop.train_round(rnd, self._records.prepare(split), settings)
+        self._train_round(rnd, split, settings)
 
     def evaluate(self, _: Any) -> dict[str, Any]:
         tests = self._records.read_tests()
@@ -50,6 +51,9 @@ class Tasks(ABC):
             self._records.warn(line)
         return metrics
 
+    def _train_round(self, rnd: Round, split: Split, settings: Settings) -> None:
+        self.loop.train_round(rnd, self._records.prepare(split), settings)
+
     @abstractmethod
     def _begin_round(self, rnd: Round) -> Split:
         """Check that the round can be trained, and return its records."""
@@ -59,10 +63,20 @@ class Tasks(ABC):
 
 
 class OrdinaryTasks(Tasks):
+    """The constructor needs the base model's weights, before a global model replaces them."""
+
+    loop: OrdinaryLoop
+
     def __init__(self, runner: ModelRunner, records: OwnRecords) -> None:
         super().__init__(runner, records)
         head_start = runner.recipe.settings.head_start
         self.loop = OrdinaryLoop(runner, head_start=head_start, warn=records.warn)
+        self._check = runner.recipe.create_check(runner, records)
+
+    def _train_round(self, rnd: Round, split: Split, settings: Settings) -> None:
+        trained = self.loop.train_round(rnd, self._records.prepare(split), settings)
+        if self._check is not None:
+            self._check.note_round(rnd, split, trained)
 
     def _begin_round(self, rnd: Round) -> Split:
         split = self._records.read_training()
@@ -76,7 +90,8 @@ class OrdinaryTasks(Tasks):
             raise ContractError("NoEvaluate", f"{message} (a text file is only one record)")
         records = self._recipe.scorer.select_tests(self._records.prepare(tests))
         self._runner.fit_evaluation(self._recipe.settings)
-        return measure(self._runner, records)
+        metrics = measure(self._runner, records)
+        return metrics if self._check is None else metrics | self._check.measure()
 
 
 class PrivateTasks(Tasks):

@@ -15,7 +15,7 @@ import yaml
 from fedoperator.api import API_VERSION
 from fedoperator.api.base import NAME_LIMIT
 from fedoperator.api.training import KIND
-from fedoperator.cli.commands.init.tuning import choose_lora_rate, choose_tuning
+from fedoperator.cli.commands.init.tuning import choose_check, choose_lora_rate, choose_tuning
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
 from fedtrain.contract import RECIPES, splitting
@@ -46,6 +46,7 @@ _COMMENTS = {
     "spec.recipe.maxNewTokens": "the longest answer that is generated",
     "spec.recipe.imageSize": "pixels on the longest side",
     "spec.recipe.data.files": f"in {splitting.DATA_FOLDER}/NAME",
+    "spec.keep": "so that you can choose among the checked models",
     "spec.adapters": "LoRA; leave out to train all weights",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
     "spec.privacy.keyHolders": "both must help to open a round's sum",
@@ -55,7 +56,7 @@ _COMMENTS = {
 _BLOCKS = {"metadata", "spec", "spec.model", "spec.recipe", "spec.recipe.data", "spec.privacy"}
 _ORDER = (
     *("rounds", "pods", "model", "recipe", "adapters", "privacy", "strategy", "quorum"),
-    *("evaluation", "participants", "exchange"),
+    *("evaluation", "keep", "participants", "exchange"),
 )
 _WIDTH, _COMMENT_COLUMN = 100, 42
 
@@ -106,6 +107,9 @@ def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | 
             length = {"epochs": options.epochs / tuning["rounds"]}
         kept = {k: v for k, v in tuning.get("recipe", {}).items() if k not in ("epochs", "steps")}
         tuning = tuning | {"recipe": length | kept}
+    if options.epsilon is None:
+        tests = [share.test for share in result.shares]
+        tuning = _merge(tuning, choose_check(result.recipe, tests, tuning["rounds"]))
     if RECIPES[result.recipe].generates:
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
     stem = "-".join(re.findall("[a-z][a-z0-9]*", _strip_extensions(options.file.name).lower()))

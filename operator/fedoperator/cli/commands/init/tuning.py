@@ -14,6 +14,8 @@ from fedtrain.contract import RECIPES, RecipeInfo
 
 _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""
+_FEWEST_CHECKED = 20
+"""With fewer test records, the interval of an AUC says almost nothing."""
 _MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
 """The learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
 
@@ -34,6 +36,23 @@ def choose_tuning(
     if "maxTestRecords" in info.settings:
         spec["recipe"]["maxTestRecords"] = max(10, _GENERATED_ANSWERS // len(records))
     return spec | {"evaluation": {"every": spec["rounds"]}}
+
+
+def choose_check(recipe: str, tests: Sequence[int], rounds: int) -> dict[str, Any]:
+    """The part of `spec` that checks for repeated records, and keeps three checked models.
+
+    Args:
+        tests: Each participant's number of test records.
+    """
+    if "memorization" not in RECIPES[recipe].settings or min(tests) < _FEWEST_CHECKED:
+        return {}
+    every = max(1, (rounds - 1) // 2)
+    earliest, *_ = [*range(every, rounds, every), rounds][-3:]
+    records = max(_FEWEST_CHECKED, _GENERATED_ANSWERS // len(tests))
+    return {
+        "evaluation": {"every": every, "memorization": {"records": records}},
+        "keep": {"last": max(3, rounds - earliest + 1)},
+    }
 
 
 def choose_lora_rate(recipe: str, width: int | None) -> float:

@@ -9,6 +9,7 @@ from fedoperator.cli.commands.site import (
     listing,
     log,
     models,
+    passages,
     roster,
     run,
 )
@@ -19,5 +20,5 @@ ABOUT = "Join a coordinator's trainings from behind your own firewall, or invite
 def add_parser(commands: parsing.Commands) -> None:
     site = commands.add_parser("site", help="run or register a remote site", description=ABOUT)
     subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for command in (invite, join, roster, add, check, listing, log, models, run):
+    for command in (invite, join, roster, add, check, listing, log, models, passages, run):
         command.add_parser(subcommands)

@@ -11,6 +11,7 @@ from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import training_reader
 from fedoperator.local import console
+from fedoperator.verdicts import memorization
 
 _POLL_INTERVAL = 0.5
 DESCRIPTION = """\
@@ -46,7 +47,8 @@ def run(options: argparse.Namespace) -> int:
         with output.waiting("reading the participants' scores"):
             own = private_scores.format_scores(found, training, options, is_short=True)
         hint = console.format_details_hint(training, name)
-        return [*hint, *(own or console.format_closing(training))]
+        repeats = memorization.format_lines(training, None)
+        return [*hint, *(own or console.format_closing(training)), *repeats]
 
     try:
         with output.waiting():  # a cluster may send no change for minutes

@@ -28,6 +28,7 @@ from fedoperator.sites.records.results.final_models import Origin
 from fedoperator.sites.records.results.history import Entry
 from fedtrain import contract
 from fedtrain.cards import model_card, recipe_file
+from fedtrain.contract import CHECKED_PARTICIPANTS
 
 _EXPORT_PREFIX = "export-"
 _MANIFEST_LIMIT = 2**25
@@ -229,6 +230,7 @@ class ResultDownload:
             privacy=spending.describe(
                 self.folder.root, self.site, self.uid, entry.privacy, entry.exposure
             ),
+            metrics={CHECKED_PARTICIPANTS: notice.card.checked} if notice.card.checked else {},
             hub=notice.card.base_hub,
             commit=notice.card.base_commit,
             system_prompt=notice.card.system_prompt,

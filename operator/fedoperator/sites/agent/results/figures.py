@@ -200,6 +200,7 @@ def render_section(
         model_card.format_row((metric, name, *(_format(getattr(own, c), metric) for c in columns)))
         for name, own in figures.items()
         for metric in sorted({metric for column in columns for metric in getattr(own, column)})
+        if metric not in contract.MEMORIZATION_METRICS
     ]
     lines = ["", "## At this site", ""]
     if shortfall := describe_shortfall(entry.reason):

@@ -1,0 +1,47 @@
+"""The image `recipes` trains on images, checks for repeated records, and writes spec.output."""
+
+import json
+
+import pytest
+
+from devcluster import stack
+from tests.support.e2e import fedtrain, find_folder, reaches
+from tests.support.recipes.images import save_vision_model, write_colors
+
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
+
+
+def test_a_model_that_sees_is_trained_checked_and_merged(installed, tmp_path):
+    save_vision_model(tmp_path / "base", "qwen3_vl")
+    for name, count in (("train", 16), ("test", 12)):
+        write_colors(tmp_path / "north", name, count)
+    (tmp_path / "models").mkdir()
+    (tmp_path / "models/README").write_text("The models of this test.")
+    recipe = {"name": "SFT", "images": True, "imageSize": 32, "maxNewTokens": 3, "steps": 4}
+    spec = {
+        "rounds": 1,
+        "pods": "Resident",
+        "model": {"base": {"claimName": "seeing-base"}},
+        "recipe": recipe | {"data": {"files": ["train.jsonl"], "testFiles": ["test.jsonl"]}},
+        "adapters": {"rank": 4},
+        "trainer": {"image": stack.load_recipes()},
+        "evaluation": {"memorization": {}},
+        "participants": [{"name": "north", "data": {"claimName": "seeing-north"}}],
+        "exchange": {"size": "1Gi", "accessModes": ["ReadWriteOnce"]},
+        "output": {"claimName": "seeing-models", "merge": True},
+    }
+    about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+    file = tmp_path / "federation.yaml"
+    file.write_text(json.dumps(about | {"metadata": {"name": "seeing"}, "spec": spec}))
+    claims = (f"--claim=seeing-{name}={tmp_path / name}" for name in ("base", "north", "models"))
+    fedtrain("apply", file, *claims)
+
+    status = reaches("seeing", "Succeeded")
+    assert status["metrics"]["memorization_records"] == 16
+    assert status["evaluations"][0]["metrics"]["memorization_repeated"] == 0
+    export = find_folder("seeing-models") / "seeing"
+    processor = json.loads((export / "processor_config.json").read_text())
+    assert processor["image_processor"]["size"]["longest_edge"] == 32**2
+    card = (export / "README.md").read_text()
+    assert "was checked for that at 1 participant" in card
+    assert "its darkest pixel became 0" in card

@@ -1,0 +1,243 @@
+"""Scores a sample of records with the base model once, and then with each global model.
+
+A process has the base model's weights only until it loads its first global model. So the sample is
+chosen at its start, among the records that the whole training will draw, and each check takes
+those of them that have been trained on by then. The sample and the base model's scores are kept in
+`memorization.npz`, in the participant's folder on its scratch volume.
+"""
+
+import json
+import math
+import zipfile
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+
+from fedtrain.checkpoint import round_state
+from fedtrain.contract import PASSAGES_FILE, Memorization, ParticipantTask, Role, Stage
+from fedtrain.distributed.error_sync import SyncedRanks
+from fedtrain.files.publication import make_folder
+from fedtrain.log import log
+from fedtrain.participant import sample_answers
+from fedtrain.participant.round import Round, get_task
+from fedtrain.participant.session import evaluated_task
+from fedtrain.recipes.data import IGNORED, Split
+from fedtrain.recipes.data.cache import split_record
+from fedtrain.recipes.sft.memorization import sample, statistics
+from fedtrain.recipes.sft.memorization.passages import describe_passages
+from fedtrain.recipes.sft.memorization.statistics import Comparison, Floats, RowScores
+from fedtrain.recipes.sft.objective import NextTokenObjective
+from fedtrain.recipes.training.batches import Batch
+from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
+from fedtrain.recipes.training.order import Slice
+from fedtrain.recipes.training.own_records import OwnRecords
+from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.supervisor.progress import tracker
+
+_BASE_FILE = "memorization.npz"
+
+
+@dataclass(frozen=True, slots=True)
+class _Base:
+    """The sample, and the base model's losses for its training records and its test records."""
+
+    chosen: sample.Sample
+    training: dict[int, Floats]
+    tests: dict[int, Floats]
+
+
+class MemorizationCheck:
+    """The constructor and the methods are collective.
+
+    Args:
+        task: The first task of the process.
+        size: The value of `evaluation.memorization.records`.
+    """
+
+    def __init__(
+        self, runner: ModelRunner, records: OwnRecords, task: ParticipantTask, size: int
+    ) -> None:
+        self._runner, self._records, self._size = runner, records, size
+        self._settings, self._ranks = runner.recipe.settings, SyncedRanks(runner.ranks)
+        self._base: _Base | None = None
+        objective = runner.recipe.objective
+        assert isinstance(objective, NextTokenObjective)
+        self._objective = objective
+        # A sealed training shuffles with a secret, which an evaluation does not have.
+        self._knows_order = (
+            round_state.is_persistent()
+            and self._settings.seconds is None
+            and not self._settings.evaluate_only
+            and task.roster is None
+        )
+        if self._is_checked(task) or (runner.recipe.context.is_resident and task.model):
+            with tracker.interrupt(Stage.EVALUATING):
+                self._base = self._prepare(task)
+
+    def note_round(self, rnd: Round, split: Split, trained: Slice) -> None:
+        task = get_task(rnd)
+        if task is not None and self._knows_order and not rnd.final and self._ranks.rank == 0:
+            sample.note_round(task, split, trained)
+
+    def measure(self) -> dict[str, float]:
+        """The figures of the model that is being evaluated, if it is a global one."""
+        task, base, ranks = evaluated_task.get(), self._base, self._ranks
+        if task is None or not self._is_checked(task):
+            return {}
+        assert base is not None, "a process that may get this task has prepared for it"
+        if not len(base.chosen.tests) or not len(base.chosen.random):
+            self._records.warn("evaluation.memorization needs test records that are no copies")
+            return {}
+        split, test_split = self._records.read_splits()
+        random, duplicated = base.chosen.random, base.chosen.duplicated
+        known = ranks.on_rank_zero(lambda: sample.list_trained(task, split))
+        if is_known := bool(self._knows_order and np.isin(random, known).any()):
+            random, duplicated = (one[np.isin(one, known)] for one in (random, duplicated))
+        training = self._compare(split, [*random.tolist(), *duplicated.tolist()], base.training)
+        tests = list(self._compare(test_split, list(base.tests), base.tests).values())
+
+        drawn, limit = (
+            [training[index] for index in random.tolist()],
+            statistics.choose_limit(tests),
+        )
+        gains = [one.gain for one in drawn], [one.gain for one in tests]
+        if not all(map(math.isfinite, (*gains[0], *gains[1]))):
+            self._records.warn("evaluation.memorization has no result, as a loss is not finite")
+            return {}
+        auc, low, high = statistics.compute_auc(*gains)
+        found = Memorization(
+            records=len(training),
+            trained=len(training) * is_known,
+            repeated=sum(one.best > limit for one in training.values()),
+            unfit=int(statistics.is_unfit(drawn, tests)),
+            auc=auc,
+            auc_low=low,
+            auc_high=high,
+        )
+        ranks.on_rank_zero(lambda: self._tell_owner(task, found, training, limit))
+        return found.to_metrics()
+
+    def _is_checked(self, task: ParticipantTask) -> bool:
+        """The baselines and fine-tuned models are not what a training releases."""
+        wanted = "initial" if self._settings.evaluate_only else "together"
+        return task.role is Role.EVALUATE and sample_answers.name_model(task) == wanted
+
+    def _prepare(self, task: ParticipantTask) -> _Base:
+        """Choose the sample and score it with the base model, unless that has been done."""
+        (training, tests), ranks = self._records.read_splits(), self._ranks
+        available = planned = len(training.records)
+        if self._knows_order:
+            planned = min(available, self._settings.find_position(self._settings.rounds, available))
+        names = sample.name_split(training), sample.name_split(tests)
+        key = json.dumps([*names, planned, self._size, self._settings.quantization])
+        stored: _Base | None = ranks.on_rank_zero(lambda: _load_base(task, key))
+        if stored is not None:
+            return stored
+        pool = np.arange(available)
+        if planned < available:
+            whole = Slice(number=1, first=1, start=0, count=planned)
+            pool = sample.list_drawn(task, available, whole)
+        chosen = sample.choose_sample(training.records, tests.records, pool, self._size)
+        both = [*chosen.random.tolist(), *chosen.duplicated.tolist()]
+        base = _Base(
+            chosen, self._score_base(training, both), self._score_base(tests, chosen.tests.tolist())
+        )
+        ranks.on_rank_zero(lambda: _save_base(task, key, base))
+        return base
+
+    def _score_base(self, split: Split, indexes: Sequence[int]) -> dict[int, Floats]:
+        scores = self._score(split, indexes)
+        return {at: np.concatenate([row.bits for row in rows]) for at, rows in scores.items()}
+
+    def _compare(
+        self, split: Split, indexes: Sequence[int], base: dict[int, Floats]
+    ) -> dict[int, Comparison]:
+        scores = self._score(split, indexes)
+        return {at: statistics.compare(base[at], rows) for at, rows in scores.items()}
+
+    @torch.no_grad()
+    def _score(self, split: Split, indexes: Sequence[int]) -> dict[int, list[RowScores]]:
+        """One forward pass for each record, which the ranks share out."""
+        runner, ranks, model = self._runner, self._runner.ranks, self._runner.recipe.model
+        was_training, scores = model.training, {}
+        model.eval()
+        runner.fit_evaluation(self._settings)
+        for start in range(0, len(indexes), together := SORTED_TOGETHER * ranks.world):
+            tracker.report(start, len(indexes))
+            mine = indexes[start : start + together][ranks.rank :: ranks.world]
+            records = [split.records[index] for index in mine]
+            outputs = runner.predict(records, self._score_batch)
+            for index, record, own in zip(mine, records, outputs, strict=True):
+                scores[index] = list(map(_place_scores, split_record(record), own))
+        model.train(was_training)
+        merged = {index: rows for own in ranks.gather(scores) for index, rows in own.items()}
+        return {index: merged[index] for index in indexes}
+
+    def _score_batch(self, batch: Batch) -> Sequence[Any]:
+        losses, wrong = self._objective.score_test(batch)
+        lengths = self._objective.count_targets(batch).tolist()
+        bits = (losses.float() / math.log(2)).cpu().split(lengths)
+        return list(zip(bits, wrong.cpu().split(lengths), strict=True))
+
+    def _tell_owner(
+        self,
+        task: ParticipantTask,
+        found: Memorization,
+        records: dict[int, Comparison],
+        limit: float,
+    ) -> None:
+        lines = describe_passages(
+            found,
+            records,
+            limit,
+            self._records.read_training(),
+            self._runner.recipe.tokenizer,
+            has_separate_answers=self._objective.has_separate_answers,
+        )
+        title = f"Does the model of round {task.round} repeat the records of {task.participant}?"
+        log(f"the model {found.summarize()}")
+        name = PASSAGES_FILE.format(task.round)
+        sample_answers.save_lines(task, name, [title, "", *lines], "repeated passages")
+
+
+def _place_scores(row: Any, output: Any) -> RowScores:
+    """A causal model has no score for a row's first token, even if that has a label."""
+    bits, wrong = output
+    positions = np.flatnonzero(np.array(row["labels"]) != IGNORED)
+    return RowScores(positions[len(positions) - len(bits) :], bits.numpy(), ~wrong.numpy())
+
+
+def _save_base(task: ParticipantTask, key: str, base: _Base) -> None:
+    if not round_state.is_persistent():
+        return
+    arrays: dict[str, Any] = {"key": key, "random": base.chosen.random}
+    arrays |= {"duplicated": base.chosen.duplicated, "tests": base.chosen.tests}
+    arrays |= {f"training {index}": bits for index, bits in base.training.items()}
+    arrays |= {f"test {index}": bits for index, bits in base.tests.items()}
+    folder = round_state.home_folder(task)
+    try:
+        make_folder(folder)
+        np.savez(staged := folder / f".{_BASE_FILE}", **arrays)
+        staged.replace(folder / _BASE_FILE)
+    except OSError as error:
+        log(f"cannot keep {_BASE_FILE} ({error.strerror}), so the next task computes it again")
+
+
+def _load_base(task: ParticipantTask, key: str) -> _Base | None:
+    try:
+        with np.load(round_state.home_folder(task) / _BASE_FILE) as stored:
+            if stored["key"] != key:
+                return None
+            chosen = sample.Sample(stored["random"], stored["duplicated"], stored["tests"])
+            both = [*chosen.random.tolist(), *chosen.duplicated.tolist()]
+            training = {index: stored[f"training {index}"] for index in both}
+            tests = {index: stored[f"test {index}"] for index in chosen.tests.tolist()}
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile) as error:
+        log(f"cannot read {_BASE_FILE} ({type(error).__name__}), so it is computed again")
+        return None
+    return _Base(chosen, training, tests)

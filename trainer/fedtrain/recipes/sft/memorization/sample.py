@@ -1,0 +1,102 @@
+"""Chooses the records to check, and remembers which of them each round has trained on.
+
+The rounds are in `trained.jsonl`, in the participant's folder on its scratch volume.
+"""
+
+import itertools
+import json
+from dataclasses import dataclass
+
+import numpy as np
+from blake3 import blake3
+from numpy.typing import NDArray
+
+from fedtrain.checkpoint import round_state
+from fedtrain.contract import ParticipantTask
+from fedtrain.log import log
+from fedtrain.participant import seeds
+from fedtrain.recipes.data import IGNORED, Split, TokenDataset
+from fedtrain.recipes.sft.scorer import hash_record
+from fedtrain.recipes.training.batches import shuffle_epochs
+from fedtrain.recipes.training.order import Slice
+from fedtrain.supervisor.progress import tracker
+
+_ROUNDS_FILE = "trained.jsonl"
+
+Indexes = NDArray[np.int64]
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """The indexes of distinct records. `duplicated` has none of those in `random`."""
+
+    random: Indexes
+    duplicated: Indexes
+    tests: Indexes
+
+
+def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, size: int) -> Sample:
+    """A sample of the training records in `pool`, and of the test records that copy none at all.
+
+    The hashes decide, so the order of the files and the number of ranks do not.
+    """
+    (whole, learned), (tested, _) = _hash_records(training), _hash_records(tests)
+    _, first = np.unique(whole[pool], return_index=True)
+    distinct = pool[first]
+    _, at, copies = np.unique(learned[pool], return_index=True, return_counts=True)
+    most = np.argsort(-copies, kind="stable")[: min(size // 2, int((copies > 1).sum()))]
+    duplicated = pool[at[most]]
+    is_new = ~np.isin(whole[duplicated], whole[distinct[:size]])
+    hashes, own = np.unique(tested, return_index=True)
+    return Sample(distinct[:size], duplicated[is_new], own[~np.isin(hashes, whole)][:size])
+
+
+def _hash_records(records: TokenDataset) -> NDArray[np.uint64]:
+    """Two hashes of each record: of all of it, and of the text that is learned."""
+    hashes = np.zeros((2, len(records)), np.uint64)
+    for index in range(len(records)):
+        labels = np.array((record := records[index])["labels"], "<i4")
+        learned = blake3(labels[labels != IGNORED].tobytes()).digest(8)
+        hashes[:, index] = int.from_bytes(hash_record(record)), int.from_bytes(learned)
+        if index % 1024 == 0:
+            tracker.report(index, len(records))
+    return hashes
+
+
+def list_drawn(task: ParticipantTask, available: int, own: Slice) -> Indexes:
+    """The records of a slice, in a training whose order has no secret."""
+    seed = seeds.derive(task.seed, own.first, task.participant)
+    # Two epochs' worth of any order has every record.
+    drawn = itertools.islice(
+        shuffle_epochs(available, seed, own.start), min(own.count, 2 * available)
+    )
+    return np.unique(np.fromiter(drawn, np.int64))
+
+
+def note_round(task: ParticipantTask, split: Split, own: Slice) -> None:
+    line = [name_split(split), own.number, own.first, own.start, own.count]
+    round_state.append(task, _ROUNDS_FILE, json.dumps(line) + "\n")
+
+
+def list_trained(task: ParticipantTask, split: Split) -> Indexes:
+    """The records that are known to be in the rounds up to the task's, perhaps none."""
+    try:
+        text = (round_state.participant_folder(task) / _ROUNDS_FILE).read_text("utf-8")
+        rounds = {line[1]: line for line in map(json.loads, text.splitlines())}
+    except FileNotFoundError:
+        rounds = {}
+    except (OSError, ValueError) as error:
+        log(f"cannot read {_ROUNDS_FILE} ({type(error).__name__}), so all records are sampled")
+        rounds = {}
+    trained = np.empty(0, np.int64)
+    for name, number, first, start, count in rounds.values():
+        is_needed = number <= task.round and len(trained) < len(split.records)
+        if is_needed and name == name_split(split):
+            own = Slice(number=number, first=first, start=start, count=count)
+            trained = np.union1d(trained, list_drawn(task, len(split.records), own))
+    return trained
+
+
+def name_split(split: Split) -> str:
+    """A name that changes with the files and with how they are read, as that of their cache."""
+    return blake3(" ".join("/".join(stem.parts[-3:]) for stem in split.stems).encode()).hexdigest(8)

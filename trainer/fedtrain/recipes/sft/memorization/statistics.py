@@ -1,0 +1,98 @@
+"""Finds the passages that a model repeats, and how well its losses tell two sets of records."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+FEWEST_BITS, MARGIN_BITS = 50.0, 25.0
+"""A passage counts if it surprises the base model by more than the first, and by the second more
+than any test record's passage does. docs/benchmarks/privacy.md says how they were chosen."""
+_Z_95, _Z_99 = 1.96, 2.576
+
+Floats = NDArray[np.floating]
+
+
+class RowScores(NamedTuple):
+    """For each learned token of a row: its place, its loss in bits, and whether it is likeliest."""
+
+    positions: NDArray[np.integer]
+    bits: Floats
+    is_right: NDArray[np.bool_]
+
+
+class Passage(NamedTuple):
+    """The tokens from `start` to `end` of a row, which surprise the base model by `bits`."""
+
+    bits: float
+    row: int
+    start: int
+    end: int
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """A record under the base model and the trained one.
+
+    Attributes:
+        base_loss, gain: The base model's bits for each token, and how many fewer the model needs.
+        passages: Those that greedy decoding gives after the true text, the most surprising first.
+    """
+
+    base_loss: float
+    gain: float
+    passages: Sequence[Passage]
+
+    @property
+    def best(self) -> float:
+        return self.passages[0].bits if self.passages else 0.0
+
+
+def compare(base_bits: Floats, rows: Sequence[RowScores]) -> Comparison:
+    """`base_bits` has the base model's losses for all rows, one after another."""
+    passages: list[Passage] = []
+    ends = np.cumsum([len(row.bits) for row in rows])
+    for number, (row, before) in enumerate(zip(rows, np.split(base_bits, ends[:-1]), strict=True)):
+        passages += _list_passages(number, row, before)
+    base_loss, loss = base_bits.mean(), np.concatenate([row.bits for row in rows]).mean()
+    return Comparison(float(base_loss), float(base_loss - loss), sorted(passages, reverse=True))
+
+
+def _list_passages(number: int, row: RowScores, base_bits: Floats) -> Iterator[Passage]:
+    """A passage ends at a wrong token, and where the learned text does."""
+    positions, bits = row.positions[row.is_right], base_bits[row.is_right]
+    breaks = np.flatnonzero(np.diff(positions) > 1) + 1
+    for own, worth in zip(np.split(positions, breaks), np.split(bits, breaks), strict=True):
+        if len(own):
+            yield Passage(float(worth.sum()), number, int(own[0]), int(own[-1]) + 1)
+
+
+def choose_limit(tests: Sequence[Comparison]) -> float:
+    """The bits that a passage must exceed. Without a margin, chance would often do that."""
+    return max(FEWEST_BITS, max(test.best for test in tests) + MARGIN_BITS)
+
+
+def compute_auc(
+    higher: Sequence[float], lower: Sequence[float], z: float = _Z_95
+) -> tuple[float, float, float]:
+    """The chance that a value of `higher` exceeds one of `lower`, and the ends of its interval.
+
+    The interval is method 5 of Newcombe (2006), which does not shrink to nothing at an AUC of 1.
+    """
+    ordered, pairs = np.sort(lower), len(higher) * len(lower)
+    below, up_to = np.searchsorted(ordered, higher), np.searchsorted(ordered, higher, "right")
+    auc = float((below + up_to).sum() / (2 * pairs))
+    true = np.append(np.linspace(0, 1, 2001), auc)
+    others = (len(higher) + len(lower)) / 2 - 1
+    variance = true * (1 - true) * (1 + others * ((1 - true) / (2 - true) + true / (1 + true)))
+    plausible = true[(true - auc) ** 2 <= z**2 * variance / pairs]
+    return auc, float(plausible.min()), float(plausible.max())
+
+
+def is_unfit(training: Sequence[Comparison], tests: Sequence[Comparison]) -> bool:
+    """Whether the two sets differ even for the base model, which chance makes them once in 100."""
+    first, second = ([one.base_loss for one in side] for side in (training, tests))
+    _, low, high = compute_auc(first, second, _Z_99)
+    return not low <= 0.5 <= high
