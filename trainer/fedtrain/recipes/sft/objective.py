@@ -1,6 +1,6 @@
 """SFT's loss: the cross entropy of each learned token, given the true tokens before it."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import torch
 
@@ -18,19 +18,22 @@ from fedtrain.recipes.sft.logits import (
 from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
 from fedtrain.recipes.sft.prefix import SharedPrefix, find_prefix, plan_sharing
 from fedtrain.recipes.sft.prefix_cache import PrefixCache, can_cache
+from fedtrain.recipes.sft.settings import SFTSettings
 from fedtrain.recipes.training.batches import Batch
+from fedtrain.recipes.training.loaded_model import LoadedModel
 from fedtrain.recipes.training.objective import Objective
 
-if TYPE_CHECKING:
-    from fedtrain.recipes.sft.recipe import SFT
+
+class LanguageModel(LoadedModel[SFTSettings], Protocol):
+    has_encoder: bool
 
 
 class NextTokenObjective(Objective):
     """Steps and tests share the ways to compute logits, but each names its own `Criterion`."""
 
-    recipe: "SFT"
+    recipe: LanguageModel
 
-    def __init__(self, recipe: "SFT") -> None:
+    def __init__(self, recipe: LanguageModel) -> None:
         super().__init__(recipe)
         self.has_separate_answers = recipe.has_encoder
         self._criterion: Criterion = score_logits

@@ -10,7 +10,7 @@ from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_N
 from fedtrain.errors import ContractError
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.encoder_decoder import check_encoder_decoder
-from fedtrain.recipes.sft.memorization.check import MemorizationCheck
+from fedtrain.recipes.sft.memorization import check
 from fedtrain.recipes.sft.model_class import choose_class, list_trained_classes
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.sft.reader import ExampleReader
@@ -27,10 +27,7 @@ from fedtrain.recipes.training.loading import (
     unsupported_error,
 )
 from fedtrain.recipes.training.lora import add_lora
-from fedtrain.recipes.training.own_records import OwnRecords
 from fedtrain.recipes.training.recipe import Recipe
-from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.scorer import Check
 
 _KIND = "a causal language model or an encoder-decoder model"
 
@@ -40,6 +37,7 @@ class SFT(Recipe[SFTSettings]):
     encoder_class = ExampleEncoder
     objective_class: ClassVar[type[NextTokenObjective]] = NextTokenObjective
     scorer_class = AnswerScorer
+    create_check = check.create_check
 
     objective: NextTokenObjective
     has_encoder: bool
@@ -106,12 +104,6 @@ class SFT(Recipe[SFTSettings]):
         if self.has_encoder:
             return tokenizer, {}
         return tokenizer, create_serving_files(tokenizer, self.stops, self.context)
-
-    def create_check(self, runner: ModelRunner, records: OwnRecords) -> Check | None:
-        task, size = self.context.task, self.settings.memorization
-        if size is None or task is None or self.context.is_trial:
-            return None
-        return MemorizationCheck(runner, records, task, size)
 
     def create_encoder(self, reader: ExampleReader) -> ExampleEncoder:
         return self.encoder_class(

@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import numpy as np
 import torch
@@ -16,7 +16,7 @@ from fedtrain.recipes.data.counts import NOTABLE_SHARE
 from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.sft.calls import count_right
 from fedtrain.recipes.sft.generation import Generator
-from fedtrain.recipes.sft.objective import sum_by_row
+from fedtrain.recipes.sft.objective import LanguageModel, NextTokenObjective, sum_by_row
 from fedtrain.recipes.sft.questions import (
     Prompt,
     Question,
@@ -30,15 +30,15 @@ from fedtrain.recipes.sft.replies import ReplyDecoder
 from fedtrain.recipes.sft.template import ChatTemplate, Frame
 from fedtrain.recipes.sft.text_scores import SUMS, build_counts, count_answer
 from fedtrain.recipes.training.batches import Batch, Record, Records
-from fedtrain.recipes.training.runner import ModelRunner
-from fedtrain.recipes.training.scorer import Case, Scorer, Totals
-
-if TYPE_CHECKING:
-    from fedtrain.recipes.sft.recipe import SFT
+from fedtrain.recipes.training.scorer import Case, Runner, Scorer, Totals
 
 _SAMPLES = 20
 _CPU_TOKENS = 4096
 """A pass of decoding computes one token a row, so it takes more rows than one of training."""
+
+
+class ScoredModel(LanguageModel, Protocol):
+    objective: NextTokenObjective
 
 
 class AnswerScorer(Scorer):
@@ -47,10 +47,10 @@ class AnswerScorer(Scorer):
     record that was cut is never right, because its end is not tested. `TOOL_CALL_METRIC` is the
     same share of tool calls."""
 
-    recipe: "SFT"
+    recipe: ScoredModel
     replies_class = ReplyDecoder
 
-    def __init__(self, recipe: "SFT") -> None:
+    def __init__(self, recipe: ScoredModel) -> None:
         super().__init__(recipe)
         self._limit = recipe.settings.max_new_tokens
         self._samples: list[Sample] = []  # the first few answers, for the owner of the data
@@ -89,7 +89,7 @@ class AnswerScorer(Scorer):
         totals["calls"] += len(calls)
         totals["right calls"] += count_right(calls, wrong)
 
-    def count_records(self, runner: ModelRunner, records: Sequence[Record]) -> Totals:
+    def count_records(self, runner: Runner, records: Sequence[Record]) -> Totals:
         totals = super().count_records(runner, records)
         if self._limit is not None:
             answers = self._generate(runner, list(map(read_prompt, records)))
@@ -124,7 +124,7 @@ class AnswerScorer(Scorer):
         return warnings
 
     def predict_cases(
-        self, runner: ModelRunner, cases: Sequence[Case], totals: Totals
+        self, runner: Runner, cases: Sequence[Case], totals: Totals
     ) -> Iterator[Sequence[object]]:
         """A prompt that is both asked and tested is answered only once."""
         assert self._limit is not None, "predict always has a limit"
@@ -168,7 +168,7 @@ class AnswerScorer(Scorer):
         text: str = self.recipe.tokenizer.decode(ids)
         return text
 
-    def _generate(self, runner: ModelRunner, prompts: Sequence[Prompt]) -> list[list[int]]:
+    def _generate(self, runner: Runner, prompts: Sequence[Prompt]) -> list[list[int]]:
         limits = runner.micro_batches
         tokens = _CPU_TOKENS if runner.device.type == "cpu" else limits.tokens
         with runner.autocast():

@@ -1,22 +1,21 @@
 """The loss of a classifier: a record's cross entropy, or with `multiLabel` the sum of a binary one
 for each label."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch.nn import functional
 
 from fedtrain.recipes.data import IGNORED
+from fedtrain.recipes.text_classification.settings import ClassifierSettings
 from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch
+from fedtrain.recipes.training.loaded_model import LoadedModel
 from fedtrain.recipes.training.objective import Objective
-
-if TYPE_CHECKING:
-    from fedtrain.recipes.text_classification.recipe import TextClassification
 
 
 class LabelObjective(Objective):
-    recipe: "TextClassification"
+    recipe: LoadedModel[ClassifierSettings]
 
     def inspect_model(self) -> None:
         heads.check_padding(self.recipe.model, self.recipe.tokenizer)

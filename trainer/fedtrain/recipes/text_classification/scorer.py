@@ -1,25 +1,29 @@
 """Predicts a text's likeliest label, or with `multiLabel` those with a probability above 0.5."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import numpy as np
 
 from fedtrain.contract import LabelCounts
 from fedtrain.recipes.text_classification.encoder import list_labels
-from fedtrain.recipes.text_classification.objective import compute_cross_entropy
+from fedtrain.recipes.text_classification.objective import LabelObjective, compute_cross_entropy
+from fedtrain.recipes.text_classification.settings import ClassifierSettings
 from fedtrain.recipes.training.batches import Batch, Record
+from fedtrain.recipes.training.loaded_model import LoadedModel
 from fedtrain.recipes.training.scorer import Case, Scorer, Totals
 
-if TYPE_CHECKING:
-    from fedtrain.recipes.text_classification.recipe import TextClassification
+
+class Classifier(LoadedModel[ClassifierSettings], Protocol):
+    objective: LabelObjective
+    classes: Sequence[str]
 
 
 class LabelScorer(Scorer):
-    recipe: "TextClassification"
+    recipe: Classifier
     columns = ("prediction", "probability")
 
-    def __init__(self, recipe: "TextClassification") -> None:
+    def __init__(self, recipe: Classifier) -> None:
         super().__init__(recipe)
         self._classes, self._is_multi = recipe.classes, recipe.settings.multi_label
 

@@ -1,6 +1,6 @@
 """The loss of a tagger: the cross entropy of each labeled token."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch.nn import functional
@@ -10,13 +10,8 @@ from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch
 from fedtrain.recipes.training.objective import Objective
 
-if TYPE_CHECKING:
-    from fedtrain.recipes.token_classification.recipe import TokenClassification
-
 
 class TagObjective(Objective):
-    recipe: "TokenClassification"
-
     def inspect_model(self) -> None:
         heads.check_padding(self.recipe.model, self.recipe.tokenizer)
 

@@ -3,24 +3,29 @@
 import unicodedata
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from fedtrain.contract import LabelCounts
 from fedtrain.recipes.token_classification.encoder import unpack_extra
 from fedtrain.recipes.token_classification.entities import Entity
 from fedtrain.recipes.token_classification.guesses import Guess, find_entities
-from fedtrain.recipes.token_classification.objective import compute_cross_entropy
+from fedtrain.recipes.token_classification.objective import TagObjective, compute_cross_entropy
+from fedtrain.recipes.token_classification.settings import TaggerSettings
+from fedtrain.recipes.token_classification.windows import WordClass
 from fedtrain.recipes.training.batches import Batch, Record
+from fedtrain.recipes.training.loaded_model import LoadedModel
 from fedtrain.recipes.training.scorer import Case, Scorer, Totals
 
-if TYPE_CHECKING:
-    from fedtrain.recipes.token_classification.recipe import TokenClassification
+
+class _Tagger(LoadedModel[TaggerSettings], Protocol):
+    objective: TagObjective
+    classes: Sequence[WordClass]
 
 
 class EntityScorer(Scorer):
     """`loss` is the mean over all labeled tokens."""
 
-    recipe: "TokenClassification"
+    recipe: _Tagger
 
     def predict(self, batch: Batch) -> Sequence[Any]:
         """For each window, its loss, and each token's most likely class and its probability."""

@@ -2,14 +2,12 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
 from fedtrain.recipes.training.batches import Batch, Record, pad_records
-
-if TYPE_CHECKING:
-    from fedtrain.recipes.training.recipe import Recipe
+from fedtrain.recipes.training.loaded_model import LoadedModel
 
 
 class Objective(ABC):
@@ -28,7 +26,7 @@ class Objective(ABC):
     loads_inputs = False
     """Whether a batch has references that `load_inputs` replaces, and so cannot be packed."""
 
-    def __init__(self, recipe: "Recipe[Any]") -> None:
+    def __init__(self, recipe: LoadedModel[Any]) -> None:
         self.recipe = recipe
         self.rows_together: int = recipe.settings.info.rows_together
 

@@ -2,9 +2,9 @@
 
 import functools
 from abc import ABC, abstractmethod
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from fedtrain.recipes.data import Encoder, TokenDataset
 from fedtrain.recipes.data.reader import Reader
@@ -16,10 +16,6 @@ from fedtrain.recipes.training.loading import count_vocabulary, limit_length
 from fedtrain.recipes.training.objective import Objective
 from fedtrain.recipes.training.order import Order
 from fedtrain.recipes.training.scorer import Check, Scorer
-
-if TYPE_CHECKING:
-    from fedtrain.recipes.training.own_records import OwnRecords
-    from fedtrain.recipes.training.runner import ModelRunner
 
 S = TypeVar("S", bound=Settings)
 
@@ -33,6 +29,8 @@ class Recipe(ABC, Generic[S]):
         bf16: Whether frozen weights may be kept in bfloat16.
 
     Attributes:
+        create_check: Makes, from the `ModelRunner` and the `OwnRecords`, what each evaluation
+            without a budget checks besides its scores; collective.
         optimizes_steps: Whether the recipe itself chooses how to compute a step fastest. That
             changes the rounding, so a training with a budget does not.
     """
@@ -40,6 +38,7 @@ class Recipe(ABC, Generic[S]):
     reader_class: ClassVar[type[Reader[Any, Any]]]
     objective_class: ClassVar[type[Objective]]
     scorer_class: ClassVar[type[Scorer]]
+    create_check: ClassVar[Callable[[Any, Any], Check | None] | None] = None
     order: ClassVar[Order] = Order()
     may_optimize_steps: ClassVar[bool] = True
 
@@ -75,10 +74,6 @@ class Recipe(ABC, Generic[S]):
     @abstractmethod
     def create_encoder(self, reader: Any) -> Encoder[Any, Any]:
         """The encoder of this model for an instance of `reader_class`."""
-
-    def create_check(self, runner: "ModelRunner", records: "OwnRecords") -> Check | None:
-        """What each evaluation without a budget checks besides its scores; collective."""
-        return None
 
     def list_optional_modules(self) -> Collection[Any]:
         """The modules that some passes use and others do not, whatever their rank."""

@@ -3,17 +3,15 @@
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
+import torch
+
+from fedtrain.participant.round import Round
 from fedtrain.recipes.data import Encoded, Split
 from fedtrain.recipes.training.batches import Batch, Record, Records
-
-if TYPE_CHECKING:
-    from fedtrain.participant.round import Round
-    from fedtrain.recipes.training.order import Slice
-    from fedtrain.recipes.training.recipe import Recipe
-    from fedtrain.recipes.training.runner import ModelRunner
-
+from fedtrain.recipes.training.loaded_model import LoadedModel
+from fedtrain.recipes.training.order import Slice
 
 _LABEL_COUNTS = ("true_positives", "false_positives", "false_negatives")
 
@@ -54,10 +52,21 @@ class Case:
     tested: Encoded | None
 
 
+class Runner(Protocol):
+    """What a scorer needs of `ModelRunner`."""
+
+    device: torch.device
+    micro_batches: Any
+
+    def autocast(self) -> torch.autocast: ...
+
+    def predict(self, records: Sequence[Record]) -> list[list[Any]]: ...
+
+
 class Check(Protocol):
     """Adds figures about the training records to an evaluation. The methods are collective."""
 
-    def note_round(self, rnd: "Round", split: Split, trained: "Slice") -> None: ...
+    def note_round(self, rnd: Round, split: Split, trained: Slice) -> None: ...
 
     def measure(self) -> dict[str, float]: ...
 
@@ -66,7 +75,7 @@ class Scorer(ABC):
     columns: Sequence[str] = ("prediction",)
     """The columns that `fedtrain predict` adds, besides the reason."""
 
-    def __init__(self, recipe: "Recipe[Any]") -> None:
+    def __init__(self, recipe: LoadedModel[Any]) -> None:
         self.recipe = recipe
 
     @abstractmethod
@@ -89,7 +98,7 @@ class Scorer(ABC):
         """The test records that an evaluation measures."""
         return records
 
-    def count_records(self, runner: "ModelRunner", records: Sequence[Record]) -> Totals:
+    def count_records(self, runner: Runner, records: Sequence[Record]) -> Totals:
         """The totals of some of this rank's records; collective if the model is sharded."""
         totals = Totals()
         for record, outputs in zip(records, runner.predict(records), strict=True):
@@ -101,7 +110,7 @@ class Scorer(ABC):
         return []
 
     def predict_cases(
-        self, runner: "ModelRunner", cases: Sequence[Case], totals: Totals
+        self, runner: Runner, cases: Sequence[Case], totals: Totals
     ) -> Iterator[Sequence[object]]:
         """Yield the values for each case, and add the tested ones to `totals` and its `scored`."""
         records = self.prepare_cases([case.asked.to_record() for case in cases])

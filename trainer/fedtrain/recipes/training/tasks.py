@@ -71,7 +71,8 @@ class OrdinaryTasks(Tasks):
         super().__init__(runner, records)
         head_start = runner.recipe.settings.head_start
         self.loop = OrdinaryLoop(runner, head_start=head_start, warn=records.warn)
-        self._check = runner.recipe.create_check(runner, records)
+        create_check = type(runner.recipe).create_check
+        self._check = create_check(runner, records) if create_check else None
 
     def _train_round(self, rnd: Round, split: Split, settings: Settings) -> None:
         trained = self.loop.train_round(rnd, self._records.prepare(split), settings)

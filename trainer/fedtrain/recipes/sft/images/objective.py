@@ -5,18 +5,16 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import numpy as np
 
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.data.images import Image
-from fedtrain.recipes.sft.objective import NextTokenObjective
+from fedtrain.recipes.sft.images.processor import Processor
+from fedtrain.recipes.sft.objective import LanguageModel, NextTokenObjective
 from fedtrain.recipes.training.batches import Batch, Record, order_rows
-
-if TYPE_CHECKING:
-    from fedtrain.recipes.sft.images.recipe import ImageSFT
 
 _AHEAD = 2
 """How many micro-batches may have their pixels in memory before their turn."""
@@ -30,13 +28,17 @@ class _Upcoming:
     pixels: Future[dict[str, Any]] | None = None
 
 
+class _VisionModel(LanguageModel, Protocol):
+    processor: Processor
+
+
 class ImageObjective(NextTokenObjective):
     """A batch's `images` is an array with a tuple of them for each row."""
 
-    recipe: "ImageSFT"
+    recipe: _VisionModel
     loads_inputs = True
 
-    def __init__(self, recipe: "ImageSFT") -> None:
+    def __init__(self, recipe: _VisionModel) -> None:
         super().__init__(recipe)
         self._processor = recipe.processor
         self._thread, self._upcoming = ThreadPoolExecutor(1), deque[_Upcoming]()

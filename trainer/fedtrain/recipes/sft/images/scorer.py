@@ -1,17 +1,14 @@
 """Generates the answers to prompts with images."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.sft.generation import Generator, Ids, Inputs
 from fedtrain.recipes.sft.images.encoder import abridge
 from fedtrain.recipes.sft.images.processor import Processor
 from fedtrain.recipes.sft.questions import Prompt
-from fedtrain.recipes.sft.scorer import AnswerScorer
-
-if TYPE_CHECKING:
-    from fedtrain.recipes.sft.images.recipe import ImageSFT
+from fedtrain.recipes.sft.scorer import AnswerScorer, ScoredModel
 
 
 class _IdsWithImages(list[int]):
@@ -40,8 +37,12 @@ class _ImageGenerator(Generator):
         return inputs | pixels | self._processor.mark_tokens(inputs["input_ids"])
 
 
+class _VisionModel(ScoredModel, Protocol):
+    processor: Processor
+
+
 class ImageScorer(AnswerScorer):
-    recipe: "ImageSFT"
+    recipe: _VisionModel
 
     def generate(
         self, prompts: Sequence[Prompt], *, tokens: int, size: int | None

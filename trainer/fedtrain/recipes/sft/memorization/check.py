@@ -49,6 +49,13 @@ class _Base:
     tests: dict[int, Floats]
 
 
+def create_check(runner: ModelRunner, records: OwnRecords) -> "MemorizationCheck | None":
+    context, size = runner.recipe.context, runner.recipe.settings.memorization
+    if size is None or context.task is None or context.is_trial:
+        return None
+    return MemorizationCheck(runner, records, context.task, size)
+
+
 class MemorizationCheck:
     """The constructor and the methods are collective.
 
@@ -142,6 +149,7 @@ class MemorizationCheck:
             pool = sample.list_drawn(task, available, whole)
         chosen = sample.choose_sample(training.records, tests.records, pool, self._size)
         both = [*chosen.random.tolist(), *chosen.duplicated.tolist()]
+        self._runner.log(f"the base model scores {len(both) + len(chosen.tests)} records, once")
         base = _Base(
             chosen, self._score_base(training, both), self._score_base(tests, chosen.tests.tolist())
         )
@@ -179,8 +187,8 @@ class MemorizationCheck:
     def _score_batch(self, batch: Batch) -> Sequence[Any]:
         losses, wrong = self._objective.score_test(batch)
         lengths = self._objective.count_targets(batch).tolist()
-        bits = (losses.float() / math.log(2)).cpu().split(lengths)
-        return list(zip(bits, wrong.cpu().split(lengths), strict=True))
+        bits = torch.split(losses.float().cpu() / math.log(2), lengths)
+        return list(zip(bits, torch.split(wrong.cpu(), lengths), strict=True))
 
     def _tell_owner(
         self,
