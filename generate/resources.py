@@ -107,7 +107,12 @@ def _recipes() -> str:
         [
             code(name),
             "; or ".join(", ".join(map(code, group)) for group in info.role_groups),
-            ", ".join(code(setting) for setting in info.settings if setting not in shared),
+            ", ".join(
+                code(setting)
+                for setting in info.settings
+                if setting not in shared
+                and not (setting in info.options and info.options[setting].outside)
+            ),
             *(
                 ", ".join(f"{rate:g} with {trained[k]}" for k, rate in rates.items())
                 for rates in (info.learning_rates, info.shared_noise_rates)

@@ -8954,6 +8954,15 @@ spec:
                 || has(self.recipe.data.files))'
               message: looks at the training records; name them in recipe.data.files
               fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (self.rounds >
+                0 || has(self.model.from) || has(self.model.claimName))'
+              message: compares a trained model with model.base; name that model in model.from
+              fieldPath: .evaluation.memorization
+            - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || ((!has(self.stop)
+                || !has(self.stop.metric) || !self.stop.metric.startsWith(''memorization_'')) && (!has(self.keep)
+                || !has(self.keep.metric) || !self.keep.metric.startsWith(''memorization_'')))'
+              message: has no scores for spec.stop or spec.keep; name another metric there
+              fieldPath: .evaluation.memorization
             - rule: '!has(self.evaluation) || !has(self.evaluation.memorization) || (!has(self.evaluation.evaluator))'
               message: does not work with evaluation.evaluator, who has no training records; remove
                 one of them

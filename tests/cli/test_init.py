@@ -525,3 +525,11 @@ def test_images_are_copied_and_those_of_several_records_stay_on_one_side(init):
         names = {json.loads(line)["Scan"][0] for line in file.read_text().splitlines()}
         places.update((file.parent / name).read_bytes() for name in names)
     assert places == Counter(path.read_bytes() for path in Path("scans").iterdir())
+
+
+@pytest.mark.parametrize(
+    "header", [("file_name", "prompt", "completion"), ("image", "text", "label")]
+)
+def test_images_that_the_model_would_not_get_are_mentioned(init, header):
+    rows = [[f"{n}.png", f"What is {n}?", "ab"[n % 2]] for n in range(40)]
+    assert "use --images" in init(write_table(rows, header=header.split()), "--participants=2")

@@ -74,6 +74,11 @@ TWINS = {
     "12 bits in PNG": (deepen(12, "PNG"), GRAY, 0),
     "16 bits in PNG": (deepen(16, "PNG"), GRAY, 0),
     "12 bits in TIFF": (deepen(12, "TIFF"), GRAY, 0),
+    "16 bits in which 0 is white": (
+        save(PIL.Image.fromarray(65535 - 257 * np.asarray(GRAY, "<u2")), "TIFF", tiffinfo={262: 0}),
+        GRAY,
+        0,
+    ),
     "16 bits in a big-endian TIFF": (deepen(16, "TIFF", ">u2"), GRAY, 0),
 }
 
@@ -134,7 +139,9 @@ def test_every_shape_of_record_gives_the_same_tokens_and_pixels(folder):
     saved = (folder.path / "a.png").read_bytes()
     url = "data:image/png;base64," + base64.b64encode(saved).decode()
     llava = [{"from": "human", "value": "<image>\nQ"}, {"from": "gpt", "value": "A"}]
+    (folder.path / "caf\u00e9.png").write_bytes(saved)
     shapes = [
+        ask("cafe\u0301.png"),
         {"id": "7", "conversations": llava, "image": "a.png"},
         {"prompt": "Q", "completion": "A", "image": ".\\a.png"},
         {"instruction": "<image>Q", "output": "A", "images": ["a.png"]},
@@ -159,20 +166,20 @@ def test_every_shape_of_record_gives_the_same_tokens_and_pixels(folder):
 
 def test_a_record_has_no_image_or_several_in_any_turn(folder):
     later = {"messages": a_chat("<image>Q", "A", "And<image>?", "B"), "images": ["b.png", "a.png"]}
+    (folder.path / "original.dcm").write_bytes(b"x")
     records = folder.read(ask(), ask("a.png", "b.png"), later, name="a.jsonl", files=(".",))
     names = [[image.name for image in record.get("images", ())] for record in records]
     assert names == [[], ["a.png", "b.png"], ["b.png", "a.png"]]
     assert "used 4 images" in folder.log[0] + "".join(folder.log)
 
 
-def a_huge_png():
-    """Only a header, which could not be decoded."""
-    header = b"IHDR" + struct.pack(">IIBBBBB", 9000, 9000, 8, 0, 0, 0, 0)
-    chunks = [
-        struct.pack(">I", len(c) - 4) + c + struct.pack(">I", zlib.crc32(c))
-        for c in (header, b"IDAT")
-    ]
-    return b"\x89PNG\r\n\x1a\n" + b"".join(chunks)
+def a_png(width, height, bits, color_type, rows):
+    """A file that Pillow would not write."""
+    header = b"IHDR" + struct.pack(">IIBBBBB", width, height, bits, color_type, 0, 0, 0)
+    content = b"\x89PNG\r\n\x1a\n"
+    for chunk in (header, b"IDAT" + zlib.compress(rows), b"IEND"):
+        content += struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk))
+    return content
 
 
 BAD_FILES = {
@@ -180,7 +187,8 @@ BAD_FILES = {
     "empty.png": (b"", "is not a JPEG, PNG, WebP or TIFF file"),
     "moving.gif": (save(COLOR, "GIF"), "is not a JPEG, PNG, WebP or TIFF file"),
     "pages.tif": (save(GRAY, "TIFF", save_all=True, append_images=[GRAY]), "has several pages"),
-    "huge.png": (a_huge_png(), "has more than 80,000,000 pixels"),
+    "huge.png": (a_png(9000, 9000, 8, 0, b""), "has more than 80,000,000 pixels"),
+    "deep.png": (a_png(2, 1, 16, 2, bytes([0, *[15, 255] * 6])), "uses only 12 of the 16 bits"),
     "scan.dcm": (b"x", "is DICOM"),
     "IM0001": (bytes(128) + b"DICM", "is DICOM"),
     "film.mp4": (b"x", "is a video"),

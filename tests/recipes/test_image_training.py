@@ -17,8 +17,10 @@ from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.recipes.sft.images.objective import _AHEAD
 from fedtrain.recipes.sft.images.processor import Processor
+from fedtrain.recipes.sft.images.recipe import ImageSFT
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from tests.support.recipes.images import FAMILIES, ImageSite, draw, write_colors, write_records
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.sft import Site, distance, write_script
 from tests.support.recipes.templates import a_chat
@@ -123,14 +125,14 @@ def test_the_vision_tower_and_its_projector_stay_frozen(site):
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("words", [pytest.param(["--lora"], marks=for_release), ["--fsdp"]])
-def test_two_ranks_of_which_one_has_only_text_take_the_steps_of_one(site, words):
+@pytest.mark.parametrize("fsdp", [pytest.param(False, marks=for_release), True])
+def test_two_ranks_of_which_one_has_only_text_take_the_steps_of_one(site, fsdp):
     records = [site.written[0], {"messages": a_chat("Is this only text?", "Yes.")}]
     write_records(site.data / "train.jsonl", records)
     write_records(site.data / "test.jsonl", records)
-    site.begin("--images", "--max-new-tokens=3", *words)
-    one, two = (site.task(1, attempt, steps=2, batchSize=2) for attempt in (1, 2))
-    tests = [site.exchange.evaluate(attempt=n, parameters=one.parameters) for n in (1, 2)]
+    site.begin("--images", "--max-new-tokens=3", *([] if fsdp else ["--lora"]))
+    one, two = (site.task(1, attempt, steps=2, batchSize=2, fsdp=fsdp) for attempt in (1, 2))
+    tests = [site.exchange.evaluate(round=n, parameters=one.parameters) for n in (1, 2)]
     site.run(one, tests[0])
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
     for task in (two, tests[1]):
@@ -203,3 +205,14 @@ def test_predict_gives_the_answers_of_transformers_at_the_trained_size(site, pre
 def test_a_model_that_reads_only_text_is_refused(tmp_path, monkeypatch):
     with pytest.raises(ContractError, match="is a llama model, which reads only text"):
         Site(tmp_path, monkeypatch).begin("--images")
+
+
+@pytest.mark.parametrize("length", [12, 64])
+def test_the_batch_that_measures_a_gpus_memory_has_images(site, length):
+    recipe = build_recipe(ImageSFT, site.base, "--images")
+    recipe.objective.inspect_model()
+    batch = recipe.objective.collate([record := recipe.objective.make_up(length)])
+    assert len(record["input_ids"]) == length
+    assert len(record["images"]) >= 1 + length // 32
+    losses = recipe.objective.compute_losses(recipe.model, recipe.objective.load_inputs(batch))
+    assert losses.isfinite().all()

@@ -10,6 +10,7 @@ from sklearn.metrics import roc_auc_score
 from fedtrain.contract import (
     MEMORIZATION_METRICS,
     Memorization,
+    add_memorization,
 )
 from fedtrain.recipes.sft.memorization import sample, statistics
 from fedtrain.recipes.sft.memorization.check import MemorizationCheck
@@ -48,8 +49,14 @@ def test_the_sample_has_the_most_duplicated_records_and_no_copy_among_its_tests(
     tests = [a_record(3, 3), a_record(1, 9000), a_record(1, 9000)]
     chosen = sample.choose_sample(training, tests, np.arange(503), 10)
     assert len(chosen.random) == 10
-    assert 7000 in [training[at]["labels"][1] for at in (*chosen.random, *chosen.duplicated)]
+    assert chosen.duplicated.tolist() == [500]
     assert chosen.tests.tolist() == [1]
+
+    # A note that was copied into a test record must not raise the limit, but labels must.
+    tests += [a_record(2, 9001), a_record(9, 7000)]
+    assert sorted(sample.choose_sample(training, tests, np.arange(503), 10).unseen) == [1, 3]
+    labeled = [a_record(n, 7000) for n in range(10, 15)]
+    assert len(sample.choose_sample(training, labeled, np.arange(503), 10).unseen) == 5
 
 
 @pytest.fixture
@@ -126,3 +133,18 @@ def test_test_records_of_another_kind_make_the_comparison_unfit(site):
     found = evaluate(site, 1, {})
     assert found.unfit
     assert "This comparison is unfit" in found.explain()[1]
+
+
+def test_a_participant_that_holds_back_a_figure_is_not_in_the_totals():
+    figures = {"records": 200, "trained": 200, "unfit": 0, "auc_low": 0.5, "auc_high": 1}
+    north, south = (Memorization(**figures, repeated=n, auc=n / 8).to_metrics() for n in (5, 7))
+    west = {name: value for name, value in north.items() if name != "memorization_repeated"}
+    totals = {name[13:]: value for name, value in add_memorization([north, south, west]).items()}
+    assert totals == {
+        "participants": 2,
+        "records": 400,
+        "trained": 400,
+        "repeated": 12,
+        "unfit": 0,
+        "auc": 0.75,
+    }

@@ -64,12 +64,13 @@ def test_the_owner_reads_the_passages_and_only_figures_leave(tmp_path, notes, re
     assert len(recited) >= 25, shown
     assert f"train.jsonl, line {recited[0]}: " in shown
     page = owner_page.read_text(owner_page.write_file(tmp_path / "north"))
-    assert "The model repeats a passage word for word from 30 of 30 checked records" in page
+    assert "The model repeats a passage of 30 of 30 checked records" in page
 
     status = yaml.safe_load((tmp_path / "out/status.yaml").read_text())
     assert status["metrics"]["memorization_repeated"] == 60
     assert not status["score"].startswith("memorization")
     assert "repeats a passage of 60 of 60 checked records" in (tmp_path / "out.log").read_text()
+    assert "south: repeats a passage of 30 of 30" in run(tmp_path, "describe", "out")
     run(tmp_path, "export", "out", "model")
     run(tmp_path, "report", "out", "-o", "report.html")
     assert "repeats a passage of 60 of 60" in (tmp_path / "report.html").read_text()

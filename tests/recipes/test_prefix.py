@@ -184,7 +184,7 @@ def test_sharded_ranks_agree_although_only_one_has_records_to_join(tmp_path, mon
     site.begin(SYSTEM)
     monkeypatch.setattr(prefix, "MODEL_TYPES", ())
     site.run(separate := site.task(batchSize=3))
-    setup = "score = Kind._score\nKind._score = lambda *given: "
+    setup = "own = Kind.objective_class\nscore = own._score\nown._score = lambda *given: "
     setup += "print(f'mask {given[2][\"attention_mask\"].ndim}') or score(*given)"
     sharded = site.task(attempt=2, batchSize=3, fsdp=True)
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}

@@ -253,6 +253,25 @@ RULES = (
         "looks at the training records; name them in recipe.data.files",
     ),
     _check_memorization(
+        "self.rounds > 0 || has(self.model.from) || has(self.model.claimName)",
+        lambda spec: bool(spec.rounds or spec.model.earlier or spec.model.claim_name),
+        "compares a trained model with model.base; name that model in model.from",
+    ),
+    _check_memorization(
+        " && ".join(
+            f"(!has(self.{f}) || !has(self.{f}.metric) || "
+            f"!self.{f}.metric.startsWith('memorization_'))"
+            for f in ("stop", "keep")
+        ),
+        lambda spec: (
+            not any(
+                goal and goal.metric and goal.metric.startswith("memorization_")
+                for goal in (spec.stop, spec.keep)
+            )
+        ),
+        "has no scores for spec.stop or spec.keep; name another metric there",
+    ),
+    _check_memorization(
         f"!has({_EVALUATOR})",
         lambda spec: spec.evaluator is None,
         "does not work with evaluation.evaluator, who has no training records; remove one of them",

@@ -34,7 +34,6 @@ from fedtrain.contract import (
     ANSWERS_FOLDER,
     Role,
     Stage,
-    drop_memorization,
     format_epsilon,
     training_folder,
 )
@@ -298,7 +297,6 @@ def _keep_main(totals: Totals, score: str) -> Totals:
 def format_success(training: Training) -> str:
     """The outcome, with all metrics unless a table of baselines follows."""
     status, totals = training.status, Totals.from_training(training)
-    totals = replace(totals, metrics=drop_memorization(totals.metrics))
     totals = _keep_main(totals, status.score) if training.spec.baselines else totals
     metrics = totals.format() + status.metrics_note
     success = status_text.read_success(status)

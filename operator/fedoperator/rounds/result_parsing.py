@@ -23,8 +23,6 @@ from fedtrain.contract import RESULT_WARNINGS, WARNING_KEY, Role
 A = TypeVar("A", bound=TaskStatus)
 _DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}([+]\1:[0-9a-f]{64})?")
 _LARGEST = 1e300
-_OWN_INTERVAL = ("memorization_auc_low", "memorization_auc_high")
-"""The mean of the ends of several intervals is no interval."""
 _PERPLEXITY = re.compile("(?!(.*_)?log_)(.*_)?(perplexity|ppl)")
 
 
@@ -233,20 +231,16 @@ def mean_metrics(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[
     its limit, as in training. All weights are equal if an evaluator reported no samples.
 
     The mean of perplexities is geometric, which makes it the perplexity of the mean loss.
-    The counts of the check for memorization are added up.
+    The check for memorization has totals of its own.
     """
     done = [e for e in evaluations if e.state == "Reported"]
     by = spec.weight.by if all(e.samples for e in done) else "Uniform"
     weights = {e.name: contract.compute_weight(e.samples or 0, by, spec.weight.max) for e in done}
-    result = {}
-    for name in {name for e in done for name in e.metrics}:
+    result = contract.add_memorization([e.metrics for e in done])
+    for name in {name for e in done for name in contract.drop_memorization(e.metrics)}:
         values = [(e.metrics[name], weights[e.name]) for e in done if name in e.metrics]
         total = sum(weight for _, weight in values)
-        if name in contract.MEMORIZATION_COUNTS:
-            result[name] = sum(value for value, _ in values)
-        elif name in _OWN_INTERVAL:
-            continue
-        elif _PERPLEXITY.fullmatch(normalize(name)) and all(value > 0 for value, _ in values):
+        if _PERPLEXITY.fullmatch(normalize(name)) and all(value > 0 for value, _ in values):
             result[name] = math.prod(value ** (weight / total) for value, weight in values)
         else:
             result[name] = sum(value * (weight / total) for value, weight in values)

@@ -8,11 +8,10 @@ from fedoperator.api.round import RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Training
 from fedoperator.rounds import evaluation
-from fedtrain.contract import MEMORIZATION_COUNTS
+from fedtrain.contract import drop_memorization
 
 OVER_RECORDS = "over all records"
 MEAN = "mean over participants"
-SUM = "sum over participants"
 
 
 def describe_basis(*, from_counts: bool) -> str:
@@ -40,12 +39,8 @@ class Totals:
         return cls(status.metrics, status.from_counts, is_single)
 
     def describe(self, metric: str) -> str:
-        """What the total is, such as `over all records`, or "" for a single evaluator."""
-        if self.is_single:
-            return ""
-        if metric in MEMORIZATION_COUNTS:
-            return SUM
-        return describe_basis(from_counts=metric in self.from_counts)
+        """`over all records`, `mean over participants`, or "" for a single evaluator."""
+        return "" if self.is_single else describe_basis(from_counts=metric in self.from_counts)
 
     def annotate(self, text: str, metric: str) -> str:
         """Follow a text about a metric with what its total is, in parentheses."""
@@ -60,8 +55,8 @@ class Totals:
 
     def format(self, separator: str = "  ", equals: str = " ") -> str:
         """`macro_f1 0.9 (over all records)  loss 0.2 (mean over participants)`."""
-        groups: dict[str, list[str]] = {OVER_RECORDS: [], MEAN: [], SUM: [], "": []}
-        for name, value in sorted(self.metrics.items()):
+        groups: dict[str, list[str]] = {OVER_RECORDS: [], MEAN: [], "": []}
+        for name, value in sorted(drop_memorization(self.metrics).items()):
             groups[self.describe(name)].append(f"{name}{equals}{value:.4g}")
         return separator.join(
             separator.join(texts) + (f" ({basis})" if basis else "")

@@ -5,7 +5,12 @@ from collections.abc import Iterator
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
-from fedtrain.contract import CHECKED_PARTICIPANTS, MEMORIZATION_REMEDIES, Memorization
+from fedtrain.contract import (
+    CHECKED_PARTICIPANTS,
+    MEMORIZATION_REMEDIES,
+    Memorization,
+    describe_repeats,
+)
 
 _RECORDS, _REPEATED = "memorization_records", "memorization_repeated"
 _AUC, _UNFIT = "memorization_auc", "memorization_unfit"
@@ -28,8 +33,8 @@ def describe_rounds(training: Training) -> list[str]:
             continue
         checked, records, repeated, auc, unfit = (past.metrics[name] for name in BY_ROUND)
         line = (
-            f"round {past.round}: repeats a passage of {repeated:.0f} of {records:.0f} checked "
-            f"records at {pluralize(int(checked), 'participant')}, mean AUC {auc:.2f}"
+            f"round {past.round}: {describe_repeats(repeated, records)} "
+            f"at {pluralize(int(checked), 'participant')}, mean AUC {auc:.2f}"
         )
         lines.append(f"{line}, but unfit at {unfit:.0f}" if unfit else line)
     return lines[-_MOST_LINES:]
@@ -46,4 +51,5 @@ def format_lines(training: Training, last: FederatedRound | None) -> Iterator[st
     for name in sorted(found, key=lambda name: -found[name].repeated)[:_MOST_LINES]:
         yield f"    {name}: {found[name].summarize()}"
     if any(one.repeated or one.tells_records_apart for one in found.values()):
+        yield "Each owner can read its passages with `fedtrain site passages`."
         yield MEMORIZATION_REMEDIES

@@ -223,11 +223,12 @@ def _qualify(record: TrainingRecord) -> str | None:
 def _describe_check(origin: TrainingFacts | None, number: int, *, is_fine_tuned: bool) -> str:
     """Who has checked whether the model repeats records. The results belong to their owners."""
     risk = "\nA model that was trained without a privacy budget can repeat its training records."
+    held = "The members of its training hold the model already."
     if origin is None:
-        return f"{risk} The files that this card was made from record no check for that."
+        return f"{risk} The files that this card was made from record no check for that. {held}"
     count = 0 if is_fine_tuned else int(origin.metrics.get(CHECKED_PARTICIPANTS, 0))
     if not count:
-        return f"{risk} **No check for that was reported for this model.**"
+        return f"{risk} **No check for that was reported for this model.** {held}"
     who = "1 participant" if count == 1 else f"{count} participants"
     return (
         f"{risk} This model, of round {number}, was checked for that at {who}. **This card does "

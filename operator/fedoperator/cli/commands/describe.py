@@ -32,7 +32,7 @@ from fedoperator.rounds import (
 from fedoperator.rounds.totals import Totals
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
-from fedoperator.verdicts import by_label, direction, guarantee
+from fedoperator.verdicts import by_label, direction, guarantee, memorization
 from fedtrain.contract import Role, describe_shared_noise, format_epsilon
 
 if TYPE_CHECKING:
@@ -101,6 +101,9 @@ def run(options: argparse.Namespace) -> int:
     for line in scores_table.format_lines(scores_table.tabulate(training, records), limit):
         print(line)
     _print_labels(training.status, show_all=options.all)
+    evaluated = (r for r in records if r.spec.round == training.status.evaluated_round)
+    for line in memorization.format_lines(training, next(evaluated, None)):
+        print(line)
     _print_sites(sites, len(sites) if options.all else _MAX_SITES)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
     _print_section(("round", "missing", "reason", "message"), lost)

@@ -63,7 +63,9 @@ def _render_outcome(outcome: Outcome) -> Raw:
         if outcome.has_failed:
             text = f"The training failed in round {outcome.round}, so there is no model."
         state = widgets.badge("Failed", "bad") if outcome.has_failed else widgets.badge("No model")
-        return widgets.card(join([title, state]), paragraph(outcome.problem or text), key=key)
+        repeats = map(_render_repeats, outcome.scores.values())  # of the last evaluated model
+        problem = paragraph(outcome.problem or text)
+        return widgets.card(join([title, state]), problem, *repeats, key=key)
     findings = {
         name: describe_gain(scores, outcome.criterion) for name, scores in outcome.scores.items()
     }
@@ -111,7 +113,7 @@ def _render_repeats(scores: Measured) -> Raw | None:
     where = paragraph(
         "To read the passages, also for earlier models, run ",
         Code("fedtrain site passages"),
-        " where your agent runs.",
+        " where your agent runs, or look on the scratch claim that you gave the training.",
     )
     title = element("p", element("b", "Does the model repeat your records?"))
     return join([title, *map(paragraph, found.explain()), where])

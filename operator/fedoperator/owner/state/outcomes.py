@@ -65,4 +65,9 @@ def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Ou
     for uid, entry in history.items():
         if entry.phase in END_PHASES and entry.participants and uid not in stored:
             name, has_failed = escape.line(entry.name), entry.phase == "Failed"
-            yield Outcome(name=name, uid=uid, has_failed=has_failed, round=entry.round, scores={})
+            last = {
+                escape.line(participant): Measured(together=list(own.evaluated.values())[-1])
+                for participant, own in entry.participants.items()
+                if own.evaluated
+            }
+            yield Outcome(name=name, uid=uid, has_failed=has_failed, round=entry.round, scores=last)

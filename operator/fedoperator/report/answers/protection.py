@@ -124,7 +124,7 @@ def _describe_signatures(spec: TrainingSpec) -> Cell:
 def _describe_repeats(training: Training) -> Cell:
     spec = training.spec
     if lines := memorization.describe_rounds(training):
-        models = (widgets.paragraph(f"The model of {line}.") for line in lines)
+        models = (widgets.paragraph(f"After {line}.") for line in lines)
         return markup.join(
             [*models, markup.note(f"An AUC of 0.5 is chance. {MEMORIZATION_LIMITS}")]
         )

@@ -19,7 +19,8 @@ def keeps_scores_private(training: Training) -> bool:
 
 
 def render(training: Training) -> Raw:
-    inside = _render_metrics(training) if training.status.metrics else _explain_absence(training)
+    has_scores = bool(main_metric.rank([training.status.metrics]))
+    inside = _render_metrics(training) if has_scores else _explain_absence(training)
     label = "Evaluated" if training.spec.only_evaluates else "Starting point"
     start = markup.note(f"{label}: {origin.describe(training)}.")
     return widgets.card("How good is the model?", inside, start, key="how-good")

@@ -21,6 +21,7 @@ NO_PATIENTS = (
     "columns.patient, or set oneRecordPerPatient if no person has two records"
 )
 BY_TOKENS = {"weight": {"by": "Tokens"}}
+EARLIER = {"rounds": 0, "model": {"base": {"hub": "org/model"}, "from": "first"}}
 TESTED = {"files": ["a"], "testFiles": ["b"]}
 BY_PATIENT = {"files": ["train.*"], "columns": {"patient": "id"}}
 BUDGET = participants(*(DATA | {"scratch": {"claimName": name}} for name in "ns")) | {
@@ -239,9 +240,21 @@ OF_RECIPES = (
             ),
             (
                 "only test files",
-                with_recipe(data={"testFiles": ["b"]}) | {"rounds": 0},
+                with_recipe(data={"testFiles": ["b"]}) | EARLIER,
                 {},
                 "looks at the training records; name them in recipe.data.files",
+            ),
+            (
+                "only the base model",
+                with_recipe(data=TESTED) | {"rounds": 0},
+                {},
+                "compares a trained model with model.base; name that model in model.from",
+            ),
+            (
+                "its figure as the goal",
+                with_recipe(data=TESTED) | {"stop": {"metric": "memorization_auc", "patience": 1}},
+                {},
+                "has no scores for spec.stop or spec.keep; name another metric there",
             ),
         )
     ),

@@ -23,7 +23,7 @@ def find_files(
     """Return the sorted names, relative to `folder`, of the files that `patterns` match.
 
     A folder stands for all files below it. `field` names the patterns in errors, and a file
-    must have one of `layouts`. With `skips_images`, the images that lie among the records' files
+    must have one of `layouts`. With `skips_images`, the media that lie among the records' files
     are not returned.
     """
     names: set[str] = set()
@@ -42,7 +42,7 @@ def find_files(
                 _is_ignored(p) for p in match.relative_to(folder).parts if p not in pure.parts
             )
             for path in _walk(match)
-            if not (skips_images and path.suffix.lower() in images.EXTENSIONS)
+            if not (skips_images and path.suffix.lower() in images.MEDIA)
         }
         if not found:
             remedy = "every pattern must match at every participant; train.* matches any format"

@@ -15,6 +15,9 @@ from fedtrain.recipes.data.file_digests import hash_files
 from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord
 
 EXTENSIONS = (".jpg", ".jpeg", ".jfif", ".png", ".webp", ".tif", ".tiff")
+DICOM, VIDEO = (".dcm", ".dicom"), (".mp4", ".mov", ".avi", ".mkv", ".webm")
+AUDIO = (".wav", ".mp3", ".flac", ".ogg", ".m4a")
+MEDIA = (*EXTENSIONS, ".bmp", ".gif", ".heic", *DICOM, *VIDEO, *AUDIO)
 _MAX_NAME = 200
 
 Place = TypeVar("Place")
@@ -89,7 +92,7 @@ def unpack_images(numbers: Sequence[int], store: Path) -> list[Image]:
 def hash_folder(folder: Path, notes: Path) -> str:
     """A digest of all images that records may name, so that a changed one renews the cache.
 
-    Raises OSError.
+    Raises OSError, which names no image.
     """
     names, links = [], {}
     for parent, folders, files in os.walk(folder):
@@ -99,7 +102,10 @@ def hash_folder(folder: Path, notes: Path) -> str:
                 links[name] = os.readlink(path)
             elif path.suffix.lower() in EXTENSIONS and path.is_file() and os.access(path, os.R_OK):
                 names.append(name)
-    state = [str(folder.resolve()), hash_files(folder, names, notes), links]
+    try:
+        state = [str(folder.resolve()), hash_files(folder, names, notes), links]
+    except OSError as error:
+        raise OSError(error.errno, f"an image in it: {error.strerror}") from None
     return hash_bytes(json.dumps(state, sort_keys=True).encode())
 
 

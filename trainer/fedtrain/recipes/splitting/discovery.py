@@ -94,10 +94,17 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
 
 def find_images(reader: ContentReader, path: Path, notes: list[str]) -> ContentReader:
     """A reader of images in place of one of conversations, if the first records have any."""
-    if not reader.info.generates or reader.is_plain_text or reader.own.image_roles:
+    if reader.is_plain_text or reader.own.image_roles:
         return reader
     records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
-    has_column = any({"image", "images"} & set(map(normalize_name, r.names)) for r in records)
+    names = {normalize_name(name) for record in records for name in record.names}
+    has_column = bool(names & {"image", "images"})
+    # The image folders of Hugging Face call the column file_name.
+    if unread := names & ({"file name"} if reader.info.generates else {"image", "images"}):
+        remedy = "to learn from them, use --images with --prompt and --completion"
+        notes.append(f'The model does not get any images of the column "{min(unread)}"; {remedy}.')
+    if not reader.info.generates:
+        return reader
     if not has_column and all(isinstance(reader.try_read(one), Content) for one in records):
         return reader  # Any part with an image would have made its record unusable.
     if not has_column and installation.describe_missing("images", "PIL"):

@@ -4,13 +4,22 @@ import base64
 import binascii
 import io
 import warnings
-from pathlib import Path, PurePosixPath
+from pathlib import Path
+from unicodedata import normalize
 
 import numpy as np
 import PIL.Image
-from PIL import ImageOps
+from PIL import ImageFile, ImageOps
 
-from fedtrain.recipes.data.images import EXTENSIONS, BadImage, Image, hash_bytes
+from fedtrain.recipes.data.images import (
+    AUDIO,
+    DICOM,
+    EXTENSIONS,
+    VIDEO,
+    BadImage,
+    Image,
+    hash_bytes,
+)
 
 MAX_PIXELS = 80_000_000
 MAX_BYTES = 256 * 2**20
@@ -18,10 +27,11 @@ _FORMATS = {"JPEG": ".jpg", "MPO": ".jpg", "PNG": ".png", "WEBP": ".webp", "TIFF
 """Pillow's names. Phones save a JPEG with a second image, such as a depth map, as MPO."""
 _DICOM = "is DICOM; export it as PNG or TIFF, which keep its 12 or 16 bits"
 _OTHER_MEDIA = {
-    **dict.fromkeys((".dcm", ".dicom"), _DICOM),
-    **dict.fromkeys((".mp4", ".mov", ".avi", ".mkv", ".webm"), "is a video, which is not read"),
-    **dict.fromkeys((".wav", ".mp3", ".flac", ".ogg", ".m4a"), "is audio, which is not read"),
+    **dict.fromkeys(DICOM, _DICOM),
+    **dict.fromkeys(VIDEO, "is a video, which is not read"),
+    **dict.fromkeys(AUDIO, "is audio, which is not read"),
 }
+_PHOTOMETRIC, _WHITE_IS_ZERO = 262, 0
 _UNKNOWN = "is not a JPEG, PNG, WebP or TIFF file"
 
 
@@ -35,9 +45,13 @@ def open_named(name: str, beside: Path, folder: Path) -> Image:
         return open_embedded("in a data URL", _decode_url(name))
     if "://" in name:
         raise BadImage(name, "is a URL; nothing is fetched, so save it in the data folder")
-    relative = PurePosixPath(name.replace("\\", "/"))  # as Windows writes it
+    written = name.replace("\\", "/")  # as Windows writes it
+    # A copy from macOS may spell an accent in another way than the record does.
+    forms = dict.fromkeys([written, normalize("NFC", written), normalize("NFD", written)])
     try:
-        path = _find_file(name, [beside / relative, folder / relative], folder)
+        path = _find_file(
+            name, [root / form for root in (beside, folder) for form in forms], folder
+        )
         if path.stat().st_size > MAX_BYTES:
             raise BadImage(name, f"has more than {MAX_BYTES // 2**20} MiB")
         data = path.read_bytes()
@@ -108,7 +122,7 @@ def decode(name: str, data: bytes) -> tuple[PIL.Image.Image, str]:
                 raise too_large
             if opened.format != "MPO" and getattr(opened, "n_frames", 1) > 1:
                 raise BadImage(name, "has several pages or frames; save each as a file of its own")
-            return _convert(ImageOps.exif_transpose(opened)), _FORMATS[opened.format or ""]
+            return _convert(name, opened), _FORMATS[opened.format or ""]
     except PIL.Image.DecompressionBombError:
         raise too_large from None
     except PIL.UnidentifiedImageError:
@@ -117,9 +131,16 @@ def decode(name: str, data: bytes) -> tuple[PIL.Image.Image, str]:
         raise BadImage(name, "is damaged or cut short") from None
 
 
-def _convert(image: PIL.Image.Image) -> PIL.Image.Image:
+def _convert(name: str, opened: ImageFile.ImageFile) -> PIL.Image.Image:
+    is_deep = any(";16" in str(tile.args) for tile in opened.tile)  # Decoding forgets the tiles.
+    image = ImageOps.exif_transpose(opened)
     if image.mode.startswith(("I", "F")):
         image = _stretch(image)
+        if getattr(opened, "tag_v2", {}).get(_PHOTOMETRIC) == _WHITE_IS_ZERO:
+            image = ImageOps.invert(image)  # Pillow does that only for 8 bits.
+    elif is_deep and np.asarray(image.convert("RGB")).max() < 16:  # It has dropped the low bytes.
+        problem = "uses only 12 of the 16 bits of its colors, and would turn black"
+        raise BadImage(name, f"{problem}; save it as gray, without transparency")
     if image.has_transparency_data:
         white = PIL.Image.new("RGBA", image.size, "white")
         image = PIL.Image.alpha_composite(white, image.convert("RGBA"))

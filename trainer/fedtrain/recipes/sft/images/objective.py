@@ -65,8 +65,9 @@ class ImageObjective(NextTokenObjective):
 
     def make_up(self, length: int) -> Record:
         """As many of the largest images as fit, since the vision tower needs memory for each."""
-        image, tokenizer = self._processor.largest, self.recipe.tokenizer
-        own = tokenizer.encode(self._processor.expand(image), add_special_tokens=False)
+        image = self._processor.make_up(length - 5)
+        own = self.recipe.tokenizer.encode(self._processor.expand(image), add_special_tokens=False)
+        own.append(0)  # Qwen's models would take the tokens of adjacent images for one.
         count = max(0, length - 2) // len(own)
         text = length - count * len(own)
         labels = [IGNORED] * (length - text) + [0] * text

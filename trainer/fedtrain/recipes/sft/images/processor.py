@@ -22,8 +22,8 @@ from fedtrain.recipes.training.loading import NO_CODE
 
 _TOKEN_TYPES = ("token_type_ids", "mm_token_type_ids")
 _FOR_TOKENS = ("input_ids", "attention_mask", *_TOKEN_TYPES)
-_LARGE = 2048
-"""The side of the largest made-up image, unless `imageSize` says otherwise."""
+_SMALL, _LARGE = 32, 2048
+"""The sides of the smallest made-up image, and of the largest unless `imageSize` is set."""
 _TEXT_AS_PARTS = """\
 {%- set converted = namespace(messages=[]) %}
 {%- for message in messages %}
@@ -62,9 +62,8 @@ class Processor:
             self._resize(image_size)
         self._lock = threading.Lock()  # Each call sets the padding of the processor's tokenizer.
         self._expand_size = functools.lru_cache(maxsize=1024)(self._expand_blank)
-        blank = io.BytesIO()
-        PIL.Image.new("RGB", (image_size or _LARGE,) * 2, "gray").save(blank, "PNG")
-        self.largest = self.measure(open_embedded("made up", blank.getvalue()))
+        self._side = image_size or _LARGE
+        self.largest = self._make_blank(self._side)
         self._token_types = self._find_token_types()
 
     def describe(self) -> object:
@@ -97,6 +96,13 @@ class Processor:
         """The image with its number of `tokens`, after `expand` has accepted it."""
         return replace(image, tokens=self._expand_size(*image.size)[1])
 
+    def make_up(self, tokens: int) -> Image:
+        """A large image with at most that many tokens, if the processor makes any with so few."""
+        image, side = self.largest, self._side
+        while image.tokens > tokens and side >= 2 * _SMALL:
+            image = self._make_blank(side := side // 2)
+        return image
+
     def select(self, ids: Sequence[int], images: Sequence[Image]) -> tuple[Image, ...] | None:
         """The first of a record's images, for which `ids` have tokens, or None if these differ."""
         left, count = list(ids).count(self.token_id), 0
@@ -113,6 +119,10 @@ class Processor:
     def mark_tokens(self, ids: Any) -> dict[str, Any]:
         """The inputs that tell some models which tokens of the tensor `ids` are an image's."""
         return dict.fromkeys(self._token_types, (ids == self.token_id).long())
+
+    def _make_blank(self, side: int) -> Image:
+        PIL.Image.new("RGB", (side, side), "gray").save(blank := io.BytesIO(), "PNG")
+        return self.measure(open_embedded("made up", blank.getvalue()))
 
     def _process(self, pixels: list[list[PIL.Image.Image]], **options: Any) -> Any:
         texts = [self.token * len(row) for row in pixels]

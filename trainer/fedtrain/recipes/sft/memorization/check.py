@@ -8,16 +8,24 @@ those of them that have been trained on by then. The sample and the base model's
 
 import json
 import math
+import os
 import zipfile
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, fields
 from typing import Any
 
 import numpy as np
 import torch
 
 from fedtrain.checkpoint import round_state
-from fedtrain.contract import PASSAGES_FILE, Memorization, ParticipantTask, Role, Stage
+from fedtrain.contract import (
+    PASSAGES_FILE,
+    SCRATCH_EPHEMERAL_ENV,
+    Memorization,
+    ParticipantTask,
+    Role,
+    Stage,
+)
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
@@ -73,9 +81,10 @@ class MemorizationCheck:
         objective = runner.recipe.objective
         assert isinstance(objective, NextTokenObjective)
         self._objective = objective
+        self._is_kept = round_state.is_persistent() and not os.environ.get(SCRATCH_EPHEMERAL_ENV)
         # A sealed training shuffles with a secret, which an evaluation does not have.
         self._knows_order = (
-            round_state.is_persistent()
+            (self._is_kept or runner.recipe.context.is_resident)
             and self._settings.seconds is None
             and not self._settings.evaluate_only
             and task.roster is None
@@ -98,18 +107,15 @@ class MemorizationCheck:
         if not len(base.chosen.tests) or not len(base.chosen.random):
             self._records.warn("evaluation.memorization needs test records that are no copies")
             return {}
-        split, test_split = self._records.read_splits()
-        random, duplicated = base.chosen.random, base.chosen.duplicated
+        (split, test_split), random = self._records.read_splits(), base.chosen.random
         known = ranks.on_rank_zero(lambda: sample.list_trained(task, split))
         if is_known := bool(self._knows_order and np.isin(random, known).any()):
-            random, duplicated = (one[np.isin(one, known)] for one in (random, duplicated))
-        training = self._compare(split, [*random.tolist(), *duplicated.tolist()], base.training)
-        tests = list(self._compare(test_split, list(base.tests), base.tests).values())
+            random = random[np.isin(random, known)]
+        training = self._compare(split, base.chosen.list_training(random), base.training)
+        tested = self._compare(test_split, list(base.tests), base.tests)
 
-        drawn, limit = (
-            [training[index] for index in random.tolist()],
-            statistics.choose_limit(tests),
-        )
+        drawn, tests = [training[index] for index in random.tolist()], list(tested.values())
+        limit = statistics.choose_limit([tested[index] for index in base.chosen.unseen.tolist()])
         gains = [one.gain for one in drawn], [one.gain for one in tests]
         if not all(map(math.isfinite, (*gains[0], *gains[1]))):
             self._records.warn("evaluation.memorization has no result, as a loss is not finite")
@@ -117,7 +123,7 @@ class MemorizationCheck:
         auc, low, high = statistics.compute_auc(*gains)
         found = Memorization(
             records=len(training),
-            trained=len(training) * is_known,
+            trained=len(drawn) * is_known,
             repeated=sum(one.best > limit for one in training.values()),
             unfit=int(statistics.is_unfit(drawn, tests)),
             auc=auc,
@@ -148,7 +154,7 @@ class MemorizationCheck:
             whole = Slice(number=1, first=1, start=0, count=planned)
             pool = sample.list_drawn(task, available, whole)
         chosen = sample.choose_sample(training.records, tests.records, pool, self._size)
-        both = [*chosen.random.tolist(), *chosen.duplicated.tolist()]
+        both = chosen.list_training()
         self._runner.log(f"the base model scores {len(both) + len(chosen.tests)} records, once")
         base = _Base(
             chosen, self._score_base(training, both), self._score_base(tests, chosen.tests.tolist())
@@ -207,6 +213,8 @@ class MemorizationCheck:
         )
         title = f"Does the model of round {task.round} repeat the records of {task.participant}?"
         log(f"the model {found.summarize()}")
+        if not self._is_kept:
+            self._records.warn("the repeated passages end with this pod; give it a scratch volume")
         name = PASSAGES_FILE.format(task.round)
         sample_answers.save_lines(task, name, [title, "", *lines], "repeated passages")
 
@@ -221,8 +229,7 @@ def _place_scores(row: Any, output: Any) -> RowScores:
 def _save_base(task: ParticipantTask, key: str, base: _Base) -> None:
     if not round_state.is_persistent():
         return
-    arrays: dict[str, Any] = {"key": key, "random": base.chosen.random}
-    arrays |= {"duplicated": base.chosen.duplicated, "tests": base.chosen.tests}
+    arrays: dict[str, Any] = {"key": key, **asdict(base.chosen)}
     arrays |= {f"training {index}": bits for index, bits in base.training.items()}
     arrays |= {f"test {index}": bits for index, bits in base.tests.items()}
     folder = round_state.home_folder(task)
@@ -239,8 +246,8 @@ def _load_base(task: ParticipantTask, key: str) -> _Base | None:
         with np.load(round_state.home_folder(task) / _BASE_FILE) as stored:
             if stored["key"] != key:
                 return None
-            chosen = sample.Sample(stored["random"], stored["duplicated"], stored["tests"])
-            both = [*chosen.random.tolist(), *chosen.duplicated.tolist()]
+            chosen = sample.Sample(*(stored[field.name] for field in fields(sample.Sample)))
+            both = chosen.list_training()
             training = {index: stored[f"training {index}"] for index in both}
             tests = {index: stored[f"test {index}"] for index in chosen.tests.tolist()}
     except FileNotFoundError:

@@ -28,11 +28,22 @@ Indexes = NDArray[np.int64]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The indexes of distinct records. `duplicated` has none of those in `random`."""
+    """The indexes of distinct records.
+
+    Attributes:
+        random, duplicated: Training records, of which some may be in both.
+        unseen: Those of `tests` that show what a model repeats without having learned it.
+    """
 
     random: Indexes
     duplicated: Indexes
     tests: Indexes
+    unseen: Indexes
+
+    def list_training(self, random: Indexes | None = None) -> list[int]:
+        """Each training record once, or those of `random` and the duplicated ones."""
+        drawn = self.random if random is None else random
+        return list(dict.fromkeys([*drawn.tolist(), *self.duplicated.tolist()]))
 
 
 def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, size: int) -> Sample:
@@ -40,15 +51,19 @@ def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, si
 
     The hashes decide, so the order of the files and the number of ranks do not.
     """
-    (whole, learned), (tested, _) = _hash_records(training), _hash_records(tests)
+    (whole, learned), (tested, answers) = _hash_records(training), _hash_records(tests)
     _, first = np.unique(whole[pool], return_index=True)
     distinct = pool[first]
     _, at, copies = np.unique(learned[pool], return_index=True, return_counts=True)
     most = np.argsort(-copies, kind="stable")[: min(size // 2, int((copies > 1).sum()))]
-    duplicated = pool[at[most]]
-    is_new = ~np.isin(whole[duplicated], whole[distinct[:size]])
     hashes, own = np.unique(tested, return_index=True)
-    return Sample(distinct[:size], duplicated[is_new], own[~np.isin(hashes, whole)][:size])
+    own = own[~np.isin(hashes, whole)][:size]
+    # A note that was copied into a test record is recited, and would hide all shorter passages.
+    # But if most answers recur, they are labels, which the model is meant to repeat.
+    unseen = own[~np.isin(answers[own], learned)]
+    return Sample(
+        distinct[:size], pool[at[most]], own, unseen if 2 * len(unseen) > len(own) else own
+    )
 
 
 def _hash_records(records: TokenDataset) -> NDArray[np.uint64]:
