@@ -2,7 +2,7 @@
 
     python -m benchmarks.images [--images 720]
 
-A tiny Gemma 3 is trained for one epoch on JPEG images of 1,000 x 1,000 pixels, as files and
+A tiny SmolVLM is trained for one epoch on JPEG images of 1,000 x 1,000 pixels, as files and
 embedded in Parquet. Each image has 3 MB when it is decoded.
 """
 
@@ -14,23 +14,35 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import PIL.Image
 import pyarrow as pa
 import pyarrow.parquet as pq
+import transformers
 
 from fedtrain.contract import BASE_ENV, DATA_ENV
 
 SIDE = 1000
-_SAVE_MODEL = "from tests.support.recipes.images import *; save_vision_model({!r}, 'gemma3')"
-"""The model of the tests, whose own memory does not hide that of the images."""
+MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
 _TRAIN = """
 import runpy
 from pathlib import Path
 runpy.run_module("fedtrain.recipes.sft", run_name="__main__")
 print(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0])
 """
+
+
+def save_tiny_model(folder: Path) -> None:
+    """The real processor, and a model whose own memory does not hide that of the images."""
+    auto: Any = transformers
+    config = auto.AutoConfig.from_pretrained(MODEL, scale_factor=1)
+    sizes = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1}
+    config.text_config.update(sizes | {"num_attention_heads": 1, "num_key_value_heads": 1})
+    config.vision_config.update(sizes | {"num_attention_heads": 1, "patch_size": 64})
+    auto.AutoModelForImageTextToText.from_config(config).save_pretrained(folder)
+    auto.AutoProcessor.from_pretrained(MODEL).save_pretrained(folder)
 
 
 def draw_image(number: int) -> bytes:
@@ -54,7 +66,7 @@ def write_data(folder: Path, images: list[bytes]) -> None:
 def measure_peak(base: Path, data: Path, name: str) -> int:
     """The training's peak of resident memory, in MiB."""
     printed = subprocess.check_output(
-        [sys.executable, "-c", _TRAIN, "--images", "--lora", f"--files={name}"],
+        [sys.executable, "-c", _TRAIN, "--images", "--image-size=512", "--lora", f"--files={name}"],
         env=os.environ | {BASE_ENV: str(base), DATA_ENV: str(data)},
         cwd=data,
         text=True,
@@ -69,7 +81,7 @@ def main() -> None:
     count = parser.parse_args().images
     with tempfile.TemporaryDirectory() as temporary:
         base, few, many = (Path(temporary, name) for name in ("base", "few", "many"))
-        subprocess.run([sys.executable, "-c", _SAVE_MODEL.format(str(base))], check=True)
+        save_tiny_model(base)
         images = list(map(draw_image, range(count)))
         write_data(few, images[: count // 10])
         write_data(many, images)

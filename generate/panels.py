@@ -396,7 +396,7 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
                 best("participant_metric", of=_of_figure("auc")): "highest AUC",
             },
             right=("highest AUC",),
-            empty="Needs evaluation.memorization.",
+            empty="Needs evaluation.memorization, which does not work with a privacy budget.",
         ),
         Panel(
             "Together minus alone",

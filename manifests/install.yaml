@@ -3046,7 +3046,7 @@ data:
           "defaults": {
            "unit": "short",
            "min": 0,
-           "noValue": "Needs evaluation.memorization.",
+           "noValue": "Needs evaluation.memorization, which does not work with a privacy budget.",
            "custom": {
             "lineWidth": 1,
             "fillOpacity": 10

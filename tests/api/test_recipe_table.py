@@ -83,7 +83,10 @@ def test_a_recipe_reads_what_the_operator_sends_it(a_training, name) -> None:
 def test_a_row_has_only_fields_of_the_schema_and_keeps_their_defaults(name) -> None:
     fields = SCHEMA | SCHEMA["data"]["properties"]
     for setting, default in RECIPES[name].settings.items():
-        assert fields[setting].get("default", default) == default, setting
+        if setting in RECIPES[name].options and RECIPES[name].options[setting].outside:
+            assert setting not in fields
+        else:
+            assert fields[setting].get("default", default) == default, setting
 
 
 def test_a_participants_encoding_replaces_the_shared_one(a_training) -> None:

@@ -532,4 +532,4 @@ def test_images_are_copied_and_those_of_several_records_stay_on_one_side(init):
 )
 def test_images_that_the_model_would_not_get_are_mentioned(init, header):
     rows = [[f"{n}.png", f"What is {n}?", "ab"[n % 2]] for n in range(40)]
-    assert "use --images" in init(write_table(rows, header=header.split()), "--participants=2")
+    assert "use --images" in init(write_table(rows, header=header), "--participants=2")

@@ -117,6 +117,8 @@ class Announcement:
         if self.model is not None and self.model.card.metric is None:
             card = document["model"]["card"]
             del card["metric"], card["less_is_better"]
+        if self.model is not None and self.model.card.checked is None:
+            del document["model"]["card"]["checked"]
         return document | ({"requests": self.requests} if self.requests else {})
 
     @classmethod

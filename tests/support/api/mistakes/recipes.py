@@ -286,7 +286,7 @@ OF_RECIPES = (
         with_recipe(data={"files": ["a"], "columns": {"text": "note", "label": "specialty"}}),
         (
             "spec.recipe.data.columns: SFT has no column label; remove it, or use one of messages, "
-            "prompt, completion, text, context, patient",
+            "prompt, completion, text, images, context, patient",
         ),
     ),
     Mistake(
