@@ -5,7 +5,7 @@ import json
 import pytest
 
 from devcluster import stack
-from tests.support.e2e import fedtrain, find_folder, reaches
+from tests.support.e2e import create_claim, fedtrain, find_folder, reaches
 from tests.support.recipes.images import save_vision_model, write_colors
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release]
@@ -15,8 +15,7 @@ def test_a_model_that_sees_is_trained_checked_and_merged(installed, tmp_path):
     save_vision_model(tmp_path / "base", "qwen3_vl")
     for name, count in (("train", 16), ("test", 12)):
         write_colors(tmp_path / "north", name, count)
-    (tmp_path / "models").mkdir()
-    (tmp_path / "models/README").write_text("The models of this test.")
+    create_claim("seeing-models")
     recipe = {"name": "SFT", "images": True, "imageSize": 32, "maxNewTokens": 3, "steps": 4}
     spec = {
         "rounds": 1,
@@ -33,7 +32,7 @@ def test_a_model_that_sees_is_trained_checked_and_merged(installed, tmp_path):
     about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
     file = tmp_path / "federation.yaml"
     file.write_text(json.dumps(about | {"metadata": {"name": "seeing"}, "spec": spec}))
-    claims = (f"--claim=seeing-{name}={tmp_path / name}" for name in ("base", "north", "models"))
+    claims = (f"--claim=seeing-{name}={tmp_path / name}" for name in ("base", "north"))
     fedtrain("apply", file, *claims)
 
     status = reaches("seeing", "Succeeded")

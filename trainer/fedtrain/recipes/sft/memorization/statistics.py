@@ -7,7 +7,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-FEWEST_BITS, MARGIN_BITS = 50.0, 25.0
+FEWEST_BITS, MARGIN_BITS = 60.0, 50.0
 """A passage counts if it surprises the base model by more than the first, and by the second more
 than any test record's passage does. docs/benchmarks/privacy.md says how they were chosen."""
 _Z_95, _Z_99 = 1.96, 2.576
