@@ -186,6 +186,8 @@ def test_a_command_imports_no_other_command(command, modules):
     [
         ("fedtrain.verify . --roster=roster.json", "cryptography", "signing"),
         ("fedtrain.recipes.sft", "torch", "recipes"),
+        ("fedtrain.recipes.text_classification", "torch", "recipes"),
+        ("fedtrain.recipes.token_classification", "torch", "recipes"),
     ],
 )
 def test_a_program_that_a_command_starts_names_its_extra(tmp_path, words, missing, extra):

@@ -170,6 +170,7 @@ def test_what_a_step_does_on_an_empty_card(site, case, expected):
     begin(site, lengths=(20, 9), intermediate_size=32, max_position_embeddings=128)
     if case == "local-only":  # the baseline Alone of a training with a budget
         site.patch.setattr(context, "runs_local_only", lambda: True)
+        site.words = [*site.words, "--one-record-per-patient"]
     seen = watch_steps_of_defaults(site)
     task = site.task(steps=1, packing=False, gradientCheckpointing=case == "checkpointing")
     torch.backends.cuda.enable_cudnn_sdp(True)
@@ -241,7 +242,7 @@ def test_only_a_pass_that_the_records_need_fails_a_round_and_it_does_so_early(si
     with site.patch.context() as patch:  # the baseline Alone of a training with a budget
         patch.setattr(context, "runs_local_only", lambda: True)
         with pytest.raises(ContractError, match="record of 2048 tokens"):
-            site.run(site.task(1, 2, steps=1, maxLength=2048))
+            site.run(site.task(1, 2, steps=1, maxLength=2048), words=("--one-record-per-patient",))
     write_records(site, SFT, (20, 1900))
     with pytest.raises(ContractError, match=r"1920 tokens.*recipe\.maxLength") as raised:
         site.run(site.task(1, 3, steps=1, maxLength=2048))

@@ -6,6 +6,8 @@ from fedtrain.common.short_process import exit_quickly, import_quickly
 if __name__ == "__main__":
     with installation.guard("the recipe"), exit_quickly():
         with import_quickly():
+            import torch  # noqa: F401 - without it, Transformers would print a warning of its own
+
             from fedtrain.recipes.token_classification.recipe import TokenClassification
             from fedtrain.recipes.training.script import run_recipe
         run_recipe(TokenClassification)
