@@ -17,7 +17,7 @@ from fedtrain.recipes.sft.memorization.check import MemorizationCheck
 from fedtrain.recipes.sft.memorization.statistics import Passage, RowScores
 from fedtrain.recipes.training import script
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
-from tests.support.recipes.secrets import write_notes
+from tests.support.recipes.notes import write_notes
 from tests.support.recipes.sft import Site, a_model, a_tokenizer
 
 CHECK = "--memorization=20"

@@ -10,7 +10,7 @@ from blake3 import blake3
 
 from benchmarks.harness.coordinator import until
 from fedtrain.contract import MEMORIZATION_METRICS, Memorization
-from tests.support.recipes.secrets import RECITING, write_notes
+from tests.support.recipes.notes import RECITING, write_notes
 from tests.support.recipes.sft import SIZES, a_tokenizer
 from tests.support.recipes.sites import Sites, write_training
 from tests.support.sealing_commands import ended
