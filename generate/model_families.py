@@ -150,8 +150,9 @@ must give its answer.
 {rows}
 
 Other causal language models usually work too, if Transformers loads them from safetensors files
-without their own code. A multimodal model learns only from text, and keeps its vision tower
-unchanged. It is loaded as its declared class, so that a server finds the adapter's layers.
+without their own code. A multimodal model gets images only with
+[`recipe.images`](../how-to/recipe.md#images), and keeps its vision tower unchanged.
+It is loaded as its declared class, so that a server finds the adapter's layers.
 To run a multimodal Llama 4 outside fedtrain, you need Transformers 5.24.1 or later.
 """
 

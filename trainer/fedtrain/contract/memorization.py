@@ -6,7 +6,6 @@ from typing import Self, TypeVar
 
 __all__ = [
     "CHECKED_PARTICIPANTS",
-    "MEMORIZATION_COUNTS",
     "MEMORIZATION_LIMITS",
     "MEMORIZATION_METRICS",
     "MEMORIZATION_REMEDIES",
@@ -105,7 +104,7 @@ class Memorization:
 
 
 MEMORIZATION_METRICS = tuple(_PREFIX + field.name for field in fields(Memorization))
-MEMORIZATION_COUNTS = tuple(name for name in MEMORIZATION_METRICS if "auc" not in name)
+_COUNTS = tuple(name for name in MEMORIZATION_METRICS if "auc" not in name)
 """Their totals are sums over the participants."""
 CHECKED_PARTICIPANTS = f"{_PREFIX}participants"
 
@@ -122,7 +121,7 @@ def add_memorization(evaluations: Iterable[Mapping[str, float]]) -> dict[str, fl
     whole = [metrics for metrics in evaluations if Memorization.from_metrics(metrics)]
     if not whole:
         return {}
-    totals = {name: sum(metrics[name] for metrics in whole) for name in MEMORIZATION_COUNTS}
+    totals = {name: sum(metrics[name] for metrics in whole) for name in _COUNTS}
     auc = f"{_PREFIX}auc"
     return totals | {auc: sum(metrics[auc] for metrics in whole) / len(whole)}
 

@@ -105,11 +105,14 @@ class MemorizationCheck:
             return {}
         assert base is not None, "a process that may get this task has prepared for it"
         if not len(base.chosen.tests) or not len(base.chosen.random):
-            self._records.warn("evaluation.memorization needs test records that are no copies")
+            cause = "every test record is a copy of a training record"
+            self._records.warn(f"evaluation.memorization has no result, as {cause}")
             return {}
-        (split, test_split), random = self._records.read_splits(), base.chosen.random
+        split, test_split = self._records.read_splits()
+        random = base.chosen.random
         known = ranks.on_rank_zero(lambda: sample.list_trained(task, split))
-        if is_known := bool(self._knows_order and np.isin(random, known).any()):
+        is_known = self._knows_order and bool(np.isin(random, known).any())
+        if is_known:
             random = random[np.isin(random, known)]
         training = self._compare(split, base.chosen.list_training(random), base.training)
         tested = self._compare(test_split, list(base.tests), base.tests)
@@ -123,7 +126,7 @@ class MemorizationCheck:
         auc, low, high = statistics.compute_auc(*gains)
         found = Memorization(
             records=len(training),
-            trained=len(drawn) * is_known,
+            trained=len(drawn) if is_known else 0,
             repeated=sum(one.best > limit for one in training.values()),
             unfit=int(statistics.is_unfit(drawn, tests)),
             auc=auc,
@@ -179,7 +182,8 @@ class MemorizationCheck:
         was_training, scores = model.training, {}
         model.eval()
         runner.fit_evaluation(self._settings)
-        for start in range(0, len(indexes), together := SORTED_TOGETHER * ranks.world):
+        together = SORTED_TOGETHER * ranks.world
+        for start in range(0, len(indexes), together):
             tracker.report(start, len(indexes))
             mine = indexes[start : start + together][ranks.rank :: ranks.world]
             records = [split.records[index] for index in mine]

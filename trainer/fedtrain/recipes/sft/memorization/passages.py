@@ -2,7 +2,7 @@
 
 import functools
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from fedtrain.contract import Memorization
 from fedtrain.participant.sample_answers import format_fields
@@ -14,7 +14,7 @@ from fedtrain.recipes.sft.memorization.statistics import Comparison
 
 _FEWEST, _MOST = 20, 500
 """The number of passages that are shown even if nothing counts, and the most that are shown."""
-_TOKENS_BEFORE = 24
+_MOST_PLACES, _TOKENS_BEFORE = 20, 24
 
 
 def describe_passages(
@@ -34,7 +34,8 @@ def describe_passages(
         "too, because a name or a short number has fewer bits."
     )
     worst = sorted(records, key=lambda index: (-records[index].best, index))
-    places, shown = read_places(split.stems, set(worst)), dict[str, list[dict[str, str]]]()
+    places = read_places(split.stems, set(worst))
+    shown: dict[str, list[dict[str, str]]] = {}  # by the text of the passage
     for index in worst:
         rows, passages = split_record(split.records[index]), records[index].passages
         counted = [one for one in passages if one.bits > limit]
@@ -52,10 +53,19 @@ def describe_passages(
             if text.strip() and (text in shown or len(shown) < (_MOST if counted else _FEWEST)):
                 shown.setdefault(text, []).append(fields)
 
-    for paragraph in (*found.explain(), *([method] if shown else [])):
+    paragraphs = found.explain()
+    if shown:
+        paragraphs.append(method)
+    for paragraph in paragraphs:
         yield from (*textwrap.wrap(paragraph, 100), "")
     for first, *others in shown.values():
         if others:
-            first["also in"] = "\n".join(other["record"] for other in others[:_FEWEST])
-            first["also in"] += f"\nand {len(others) - _FEWEST} more" * (len(others) > _FEWEST)
+            first["also in"] = _list_places(others)
         yield from (*format_fields(first), "")
+
+
+def _list_places(passages: Sequence[Mapping[str, str]]) -> str:
+    lines = [passage["record"] for passage in passages[:_MOST_PLACES]]
+    if more := len(passages) - len(lines):
+        lines.append(f"and {more} more")
+    return "\n".join(lines)

@@ -61,9 +61,9 @@ def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, si
     # A note that was copied into a test record is recited, and would hide all shorter passages.
     # But if most answers recur, they are labels, which the model is meant to repeat.
     unseen = own[~np.isin(answers[own], learned)]
-    return Sample(
-        distinct[:size], pool[at[most]], own, unseen if 2 * len(unseen) > len(own) else own
-    )
+    if 2 * len(unseen) <= len(own):
+        unseen = own
+    return Sample(random=distinct[:size], duplicated=pool[at[most]], tests=own, unseen=unseen)
 
 
 def _hash_records(records: TokenDataset) -> NDArray[np.uint64]:
@@ -101,7 +101,7 @@ def list_trained(task: ParticipantTask, split: Split) -> Indexes:
     except FileNotFoundError:
         rounds = {}
     except (OSError, ValueError) as error:
-        log(f"cannot read {_ROUNDS_FILE} ({type(error).__name__}), so all records are sampled")
+        log(f"cannot read {_ROUNDS_FILE} ({type(error).__name__}), so the whole sample is checked")
         rounds = {}
     trained = np.empty(0, np.int64)
     for name, number, first, start, count in rounds.values():

@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 FEWEST_BITS, MARGIN_BITS = 60.0, 50.0
 """A passage counts if it surprises the base model by more than the first, and by the second more
-than any test record's passage does. docs/benchmarks/privacy.md says how they were chosen."""
+than any test record's passage does. docs/benchmarks/privacy.md says how the margin was chosen."""
 _Z_95, _Z_99 = 1.96, 2.576
 
 Floats = NDArray[np.floating]
