@@ -31,7 +31,9 @@ from devcluster import (
 )
 
 START_LIMIT = 120.0
-PROGRAMS = tuple(name for name in recipes.BINARIES if name not in ("helm", "kwok", "kube-router"))
+ON_DEMAND = ("helm", "kwok", "kube-router", "kueue")
+"""Programs that a cluster starts without, and that are compiled when they are first used."""
+PROGRAMS = tuple(name for name in recipes.BINARIES if name not in ON_DEMAND)
 
 
 def kubeconfig() -> pathlib.Path:
