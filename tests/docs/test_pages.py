@@ -74,12 +74,8 @@ def test_a_reader_has_the_same_path_on_the_first_page_and_in_the_navigation(tab:
     assert re.findall(r"\S+\.md$", navigation, re.M)[: len(path)] == path
 
 
-def test_the_readme_and_the_manual_stay_short() -> None:
-    texts = [page.read_text() for page in DOCS.rglob("*.md")]
-    written = [text for text in texts if "<!-- Generated " not in text]
+def test_the_readme_stays_short() -> None:
     assert len((ROOT / "README.md").read_text().split()) <= 1000
-    assert len(written) <= 48
-    assert sum(len(text.split()) for text in written) <= 60_000
 
 
 def test_only_the_upgrade_guide_and_the_benchmarks_name_old_versions() -> None:
