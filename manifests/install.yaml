@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -4528,12 +4528,12 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 data:
-  controllerImage: "registry.example.com/fedtrain/controller:0.6.0"
-  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.6.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+  controllerImage: "registry.example.com/fedtrain/controller:0.7.0"
+  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.7.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -12813,8 +12813,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -12862,8 +12862,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -12879,8 +12879,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -12895,8 +12895,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -12917,8 +12917,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [""]
@@ -12936,8 +12936,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -12957,8 +12957,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -12976,8 +12976,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -12997,8 +12997,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -13023,8 +13023,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -13045,8 +13045,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -13078,14 +13078,14 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: "registry.example.com/fedtrain/controller:0.6.0"
+        image: "registry.example.com/fedtrain/controller:0.7.0"
         imagePullPolicy: IfNotPresent
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "registry.example.com/fedtrain/controller:0.6.0"
+          value: "registry.example.com/fedtrain/controller:0.7.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.6.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.7.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -13185,8 +13185,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -13226,8 +13226,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.6.0
-    app.kubernetes.io/version: "0.6.0"
+    helm.sh/chart: fedtrain-0.7.0
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

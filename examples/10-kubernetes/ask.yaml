@@ -13,7 +13,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: ask
-        image: registry.example.com/fedtrain/recipes:0.6.0
+        image: registry.example.com/fedtrain/recipes:0.7.0
         command:
         - python
         - -c

@@ -11,7 +11,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
   - name: shell
-    image: registry.example.com/fedtrain/controller:0.6.0
+    image: registry.example.com/fedtrain/controller:0.7.0
     command: [sleep, infinity]
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
     volumeMounts:

@@ -9,7 +9,15 @@ import pytest
 
 from tests.support.docs import ROOT
 
-RELEASES = {1: "fbe87c5", 2: "5cb97011", 3: "216ec15e", 4: "8316e6ec", 5: "c4f6ccda", 6: "a507ba2c"}
+RELEASES = {
+    1: "fbe87c5",
+    2: "5cb97011",
+    3: "216ec15e",
+    4: "8316e6ec",
+    5: "c4f6ccda",
+    6: "a507ba2c",
+    7: "900416c5",
+}
 """The commit that released each format of stored data."""
 LATEST = RELEASES[max(RELEASES)]
 
