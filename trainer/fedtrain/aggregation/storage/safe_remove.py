@@ -2,7 +2,7 @@
 
 Paths are opened relative to a descriptor, so no link is followed, even one that appears midway.
 shutil.rmtree does that too, but needs a stack frame and a descriptor per level. We move nested
-folders up to the top before emptying them, so three descriptors are enough for any depth.
+folders up to the top before emptying them, so a few descriptors are enough for any depth.
 """
 
 import contextlib
@@ -32,7 +32,8 @@ def open_folder(name: str | Path, parent: int | None = None) -> Iterator[int]:
 
 def list_names(folder: int, deadline: float) -> Iterator[str]:
     """Yield the names in a folder; raise TimeoutError after `deadline` (monotonic seconds)."""
-    with os.scandir(folder) as entries:
+    # Linux's SMB client repeats a descriptor's first listing, so each listing gets a new one.
+    with open_folder(".", folder) as reopened, os.scandir(reopened) as entries:
         for entry in entries:
             if time.monotonic() > deadline:
                 raise TimeoutError("out of time; the next aggregation removes the rest")
@@ -53,15 +54,19 @@ def remove(name: str, parent: int, deadline: float) -> None:
 def try_remove(name: str, parent: int) -> bool:
     """Remove a file, a link or an empty folder; return False if the folder is not empty."""
     try:
-        os.unlink(name, dir_fd=parent)
+        return _remove_existing(name, parent)
     except FileNotFoundError:
         return True
+
+
+def _remove_existing(name: str, parent: int) -> bool:
+    """Like `try_remove`, but raises FileNotFoundError."""
+    try:
+        os.unlink(name, dir_fd=parent)
     # If the name is a folder, os.unlink raises EISDIR on Linux, and EPERM on other systems
     except (IsADirectoryError, PermissionError):
         try:
             os.rmdir(name, dir_fd=parent)
-        except FileNotFoundError:
-            return True
         except OSError as error:
             if error.errno in _NOT_EMPTY:
                 return False
@@ -88,7 +93,7 @@ class _FolderEmptier:
     def _sweep(self, folder: int) -> None:
         for name in list_names(folder, self.deadline):
             try:
-                if try_remove(name, folder):
+                if _remove_existing(name, folder):
                     self.changed = True
                 elif folder == self.top:
                     with open_folder(name, folder) as inner:
@@ -97,5 +102,8 @@ class _FolderEmptier:
                     beside = f"{TEMPORARY_PREFIX}{uuid.uuid4().hex}"
                     os.rename(name, beside, src_dir_fd=folder, dst_dir_fd=self.top)
                     self.changed = True
+            except FileNotFoundError:
+                # This is not progress, because SMB lists a deleted file while anybody has it open.
+                continue
             except OSError as error:
                 self.failed = error
