@@ -37,6 +37,8 @@ class Expression(NamedTuple):
     @property
     def is_optional(self) -> bool:
         """Whether a plain, healthy training may leave the query without an answer."""
+        if 'metric="memorization_' in self.text:  # needs evaluation.memorization
+            return True
         return any(OPTIONAL.search(name) for name in self.metrics)
 
     @property

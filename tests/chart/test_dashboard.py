@@ -322,3 +322,10 @@ def test_grafanas_sidecar_finds_the_pages_whole(rendered):
     assert config["metadata"]["annotations"] == {"grafana_folder": "fedtrain"}
     found = {name: json.loads(text) for name, text in config["data"].items()}
     assert found == {f"fedtrain-{page.name}": json.loads(page.read_text()) for page in PAGES}
+
+
+def test_a_plain_training_need_not_answer_a_panel_that_needs_the_check_of_memorization():
+    asked = [one for one in expressions("team", "notes") if "memorization_" in one.text]
+    assert {one.panel for one in asked if one.is_optional} >= {"Repeated records"}
+    assert all(one.is_optional for one in asked if "evaluation.memorization" in one.empty)
+    assert not all(one.is_optional for one in asked), "other panels only leave these metrics out"

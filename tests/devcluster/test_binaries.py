@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from devcluster import binaries, recipes, report, settings
+from devcluster import binaries, cluster, components, recipes, report, settings
 
 pytestmark = pytest.mark.system
 
@@ -135,3 +135,9 @@ def test_the_tutorial_downloads_the_version_that_is_built() -> None:
     )
     tutorial = MODULES.parent.parent / "docs" / "tutorial" / "cluster.md"
     assert "/v{}.{}.{}/".format(*version) in tutorial.read_text()
+
+
+def test_a_plain_cluster_compiles_only_the_programs_that_it_starts() -> None:
+    stages = components.all_components(settings.settings())
+    started = {component.name for stage in stages for component in stage}
+    assert set(cluster.PROGRAMS) - started == {"kubectl", "containerd-shim-runc-v2", "runc"}
