@@ -13,7 +13,8 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: ask
-        image: registry.example.com/fedtrain/recipes:0.7.0
+        image: fedtrain/recipes:0.7.0
+        imagePullPolicy: Never  # kind loads the image; remove this line to use a registry
         command:
         - python
         - -c

@@ -11,7 +11,8 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
   - name: shell
-    image: registry.example.com/fedtrain/controller:0.7.0
+    image: fedtrain/controller:0.7.0
+    imagePullPolicy: Never  # kind loads the image; remove this line to use a registry
     command: [sleep, infinity]
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
     volumeMounts:

@@ -11,7 +11,8 @@ from fedoperator.protocol import keys
 from tests.support.chart.documents import ROOT
 from tests.support.docs import DOCS, commands
 
-PAGES = (ROOT / "README.md", DOCS / "tutorial" / "install.md", *sorted(DOCS.glob("how-to/*.md")))
+# tests/e2e/test_tutorial.py runs the commands of the README and the tutorial, which pull no image.
+PAGES = (DOCS / "tutorial" / "install.md", *sorted(DOCS.glob("how-to/*.md")))
 ONLY_ONLINE = ("--create-namespace", "--reset-then-reuse-values")
 NEED_A_RELEASE = ("helm test ", "helm uninstall ")  # test_upgrade.py and test_install.py run these
 COMMANDS = [

@@ -23,10 +23,12 @@ ELSEWHERE = {
     "pip install": "test_every_pip_requirement_exists_and_is_pinned",
     "kubectl": "tests/e2e/test_tutorial.py",
     "helm": "tests/chart/test_documented_commands.py",
+    "kind": "tests/e2e/test_tutorial.py imitates it, and .github/workflows/kind.yaml runs it",
+    "make demo": "tests/e2e/test_demo.py",
     "make run": "tests/recipes/test_example.py",
     "make digits": "test_the_readme_the_tutorial_and_make_digits_do_what_they_say",
     ".ci/run": "it is what runs this",
-    "make": "test_the_targets_of_make_exist; `make test` is what runs this, and demo is its parts",
+    "make": "test_the_targets_of_make_exist; `make test` is what runs this",
     "curl -L https://dl.k8s.io/": "tests/devcluster/test_binaries.py, without the download",
     "export KUBEBUILDER_ASSETS=": "the same",
     "docker": "test_images_are_built_from_targets_that_exist; tests/e2e builds both by buildah",
@@ -102,9 +104,26 @@ def test_the_tutorials_mistake_is_told_in_a_message(folder: Path) -> None:
 
 
 def test_the_readmes_commands_for_a_cluster_are_those_that_the_tutorials_test_runs() -> None:
-    shown = [c for c in commands(README) if c.startswith(("helm ", "kubectl "))]
-    assert len(shown) == 4
-    assert [c for c in commands(CLUSTER) if c in shown] == shown
+    shown = commands(README)[3:]
+    assert shown[0] == "kind create cluster"
+    assert shown[4].endswith("examples/hello.yaml")
+    assert commands(CLUSTER)[: len(shown)] == shown
+
+
+def test_the_examples_pull_their_images_only_after_the_tutorial_names_a_registry(folder) -> None:
+    (command,) = (c for c in commands(CLUSTER) if c.startswith("sed "))
+    names = [word for word in command.split() if word.endswith(".yaml")]
+    loaded = [c.split()[-1] for c in commands(CLUSTER) if c.startswith("kind load ")]
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text((ROOT / name).read_text())
+    run(command, folder)
+    for name in names:
+        before, after = (ROOT / name).read_text(), (folder / name).read_text()
+        (image,) = re.findall(r"image: (\S+).*\n +imagePullPolicy: Never", before)
+        assert image in loaded
+        assert f"image: registry.example.com/{image}" in after
+        assert "imagePullPolicy" not in after
 
 
 @pytest.mark.apiserver

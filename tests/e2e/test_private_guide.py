@@ -22,7 +22,7 @@ def test_the_guide_ends_with_scores_and_a_model_that_classifies(tmp_path):
         (folder / name).symlink_to(ROOT / name)
     for name in ("helm", "kubectl"):
         (tmp_path / "tools" / name).symlink_to(binaries.built(name))
-    (install,) = (c for c in commands(DOCS / "tutorial" / "cluster.md") if "helm install" in c)
+    (install,) = (c for c in commands(DOCS / "tutorial" / "cluster.md") if "image.repository" in c)
     guide = commands(DOCS / "how-to" / "differential-privacy.md")
     typed = [install, *(command for command in guide if re.search("consortium|triage -n", command))]
     with cluster.temporary(Layout(nodes=2, storage=("disk",))):

@@ -1,27 +1,31 @@
-"""Types the Kubernetes tutorial's commands, with the recipes image or with a trainer in NumPy."""
+"""Types the Kubernetes tutorial's commands, with the recipes image or with a trainer in NumPy.
+
+The tutorial begins with the README's commands. A new cluster stands in for kind: its nodes have the
+images under the same names, and its volumes are also ReadWriteOnce and wait for their first pod.
+"""
 
 import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import yaml
 
-from devcluster import binaries, cluster, settings, stack
+from devcluster import binaries, cluster, preload, settings, stack
 from devcluster.layout import Layout
+from fedtrain.contract import VERSION
 from fedtrain.files import hub_download
 from tests.support import hf_mirror
 from tests.support.docs import DOCS, ROOT, commands, run
-from tests.support.e2e import NAMESPACE, run_printed
+from tests.support.e2e import run_printed
 
 pytestmark = pytest.mark.cluster
 
 EXAMPLE = "examples/10-kubernetes"
 SMOL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-IMAGE = re.compile(r"registry\.example\.com/fedtrain/(\w+)(:[\d.]+)?")
 
 COUNTING_SCRIPT = """
 import csv
@@ -47,7 +51,8 @@ def clone(tmp_path: Path) -> Path:
     """A folder with the files that the tutorial uses, and with helm and kubectl as its tools."""
     folder = tmp_path / "clone"
     shutil.copytree(ROOT / EXAMPLE, folder / EXAMPLE)
-    (folder / "charts").symlink_to(ROOT / "charts")
+    for name in ("charts", "examples/hello.yaml"):
+        (folder / name).symlink_to(ROOT / name)
     (tmp_path / "tools").mkdir()
     for name in ("helm", "kubectl"):
         (tmp_path / "tools" / name).symlink_to(binaries.built(name))
@@ -60,32 +65,54 @@ def edit(path: Path, change: Callable[[dict], object]) -> None:
     path.write_text(yaml.safe_dump(document))
 
 
-def type_tutorial(clone: Path, images: dict[str, str]) -> Iterator[str]:
-    """The tutorial's commands, with `images` in place of those in them and in its files."""
-    for file in (clone / EXAMPLE).glob("*.yaml"):
-        file.write_text(IMAGE.sub(lambda found: images[found[1]], file.read_text()))
-    repository, _, tag = images["controller"].rpartition(":")
-    values = images | {"controller": f"{repository},image.tag={tag}"}
-    typed = commands(DOCS / "tutorial" / "cluster.md")
-    for command in typed[: typed.index("make demo")]:
-        assert command.split()[0] in ("helm", "kubectl")
-        yield IMAGE.sub(lambda found: values[found[1]], command)
+def type_tutorial(clone: Path, images: dict[str, str], *, patience: str = "30m") -> str:
+    """Run the tutorial until it has cleaned up, and return the output.
+
+    images: for each target of the Dockerfile, the image to load in place of Docker's.
+    patience: how long to wait for the second training.
+    """
+    typed, said = commands(DOCS / "tutorial" / "cluster.md"), ""
+    for command in typed[: typed.index("kubectl delete namespace fedtrain") + 1]:
+        if loaded := re.fullmatch(r"kind load docker-image (fedtrain/(\w+):\S+)", command):
+            preload.preload_image(images[loaded[2]], loaded[1])
+        elif command.startswith("helm install"):
+            assert len(run_printed(run_typed(command, clone))) == 3
+        elif command.startswith("helm uninstall"):
+            events = stack.get("events", "-n", "fedtrain")["items"]
+            reasons = {event["reason"] for event in events}
+            assert "Started" in reasons
+            assert "Pulling" not in reasons, "kind has no registry to pull from"
+            run_typed(command, clone)
+        elif not command.startswith(("kind create cluster", "make image-")):
+            said += run_typed(command.replace("--timeout=30m", f"--timeout={patience}"), clone)
+    return said
+
+
+def read_accuracy(training: str, said: str) -> float:
+    return float(re.search(rf"^{training} +Succeeded .* accuracy=([\d.]+)", said, re.M)[1])
 
 
 def run_typed(command: str, clone: Path) -> str:
     began = time.monotonic()
-    output = run(command, clone, seconds=1900, KUBECONFIG=str(cluster.kubeconfig()))
+    try:
+        output = run(command, clone, seconds=1900, KUBECONFIG=str(cluster.kubeconfig()))
+    except (AssertionError, subprocess.TimeoutExpired) as error:
+        error.add_note(stack.kubectl("describe", "fedt,pods", "-n", "fedtrain"))
+        raise
     print(f"$ {command}\n{output}({time.monotonic() - began:.0f} s)", flush=True)
     return output
 
 
-def test_the_tutorial_ends_with_a_readable_model_if_its_trainer_uses_numpy(installed, clone):
+def test_the_readmes_model_learns_and_the_tutorial_continues_with_a_trainer_in_numpy(clone):
     def count_records(training: dict) -> None:
         spec = training["spec"]
         for field in ("model", "recipe", "adapters", "evaluation", "keep"):
             del spec[field]
         del spec["output"]["merge"]
-        trainer = {"image": installed, "command": ["python", "-c", COUNTING_SCRIPT]}
+        trainer = {
+            "image": f"fedtrain/recipes:{VERSION}",
+            "command": ["python", "-c", COUNTING_SCRIPT],
+        }
         spec |= {"rounds": 2, "trainer": trainer}
 
     def read_model(job: dict) -> None:
@@ -93,20 +120,10 @@ def test_the_tutorial_ends_with_a_readable_model_if_its_trainer_uses_numpy(insta
 
     edit(clone / EXAMPLE / "federation.yaml", count_records)
     edit(clone / EXAMPLE / "ask.yaml", read_model)
-    namespace, said = f"{NAMESPACE}-tutorial", ""
-    stack.kubectl("delete", "namespace", namespace, "--ignore-not-found", seconds=150)
-    for command in type_tutorial(
-        clone, {"controller": stack.load_controller(), "recipes": installed}
-    ):
-        own = re.sub(r"(-n|namespace) fedtrain\b", rf"\1 {namespace}", command)
-        own = own.replace("--timeout=30m", "--timeout=8m")
-        if own.startswith("helm install"):  # another release of this cluster has the CRDs
-            notes = run_typed(f"{own} --set crds.enabled=false", clone)
-            assert len(run_printed(notes)) == 3
-        elif own.startswith("kubectl delete namespace"):
-            run_typed(f"{own} --wait=false", clone)
-        else:
-            said += run_typed(own, clone)
+    with cluster.temporary(Layout(storage=("disk",))):
+        image = stack.load_controller()
+        said = type_tutorial(clone, {"controller": image, "recipes": image}, patience="8m")
+    assert read_accuracy("hello", said) > 0.9  # each participant has only a third of the classes
     assert f"records: {2 * 192.0}" in said
     assert "README.md: OK" in said
 
@@ -126,7 +143,7 @@ def test_the_tutorial_ends_with_answers_from_a_pod_without_fedtrain(clone, tmp_p
     with cluster.temporary(Layout(nodes=2, storage=("disk",))):
         # Pods cannot reach the internet, so the base model comes from a mirror on this machine.
         host = settings.settings().place.host_address
-        mirror, said = hf_mirror.Mirror(host), ""
+        mirror = hf_mirror.Mirror(host)
         mirror.folder = tmp_path
 
         def use_mirror(training: dict) -> None:
@@ -139,12 +156,8 @@ def test_the_tutorial_ends_with_answers_from_a_pod_without_fedtrain(clone, tmp_p
         stack.kubectl("create", "secret", "generic", "mirror", "-n", "fedtrain", endpoint)
         images = {"controller": stack.load_controller(), "recipes": stack.load_recipes()}
         try:
-            for command in type_tutorial(clone, images):
-                said += run_typed(command, clone)
-        except (AssertionError, subprocess.TimeoutExpired) as error:
-            error.add_note(stack.kubectl("describe", "fedt,pods", "-n", "fedtrain"))
-            raise
+            said = type_tutorial(clone, images)
         finally:
             mirror.stop()
-    assert float(re.search(r"accuracy=([\d.]+)", said)[1]) > 0.6  # guessing gets a sixth right
+    assert read_accuracy("specialties", said) > 0.6  # guessing gets a sixth right
     assert "Chronic gastritis: gastroenterology" in said

@@ -31,7 +31,7 @@ def test_the_chart_is_of_the_same_version() -> None:
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_images_that_a_page_names_are_of_this_version(page: Path) -> None:
     text = page.read_text()
-    named = re.findall(r"fedtrain/(?:controller|trainer):(\d[\w.]*\w)", text)
+    named = re.findall(r"fedtrain/(?:controller|trainer|recipes):(\d[\w.]*\w)", text)
     named += re.findall(r"image\.tag=(\d[\w.]*\w)", text)
     assert set(named) <= {contract.VERSION}
 
