@@ -137,7 +137,7 @@ test: lint $(KERNEL) ## Lint, quick tests and a few whole trainings; it needs on
 
 .PHONY: tools
 tools:
-	$(PYTHON) -c 'from devcluster import packages; packages.ensure()'
+	$(PYTHON) -c 'from devcluster import packages; packages.ensure(packages.NEEDED | packages.BROWSER)'
 	$(PYTHON) -c 'from devcluster import binaries, cluster; binaries.build_all([*cluster.PROGRAMS, "helm"])'
 
 .PHONY: proxies
@@ -267,28 +267,39 @@ override REGISTRY := $(shell echo '$(REGISTRY)' | tr '[:upper:]' '[:lower:]')
 BUILDER ?= docker
 BUILD_OPTIONS ?=
 VERSION = $(shell sed -n 's/^VERSION = "\(.*\)"/\1/p' trainer/fedtrain/contract/__init__.py)
+# A release builds on a machine of each architecture, and `make push-index` joins their images.
+ARCHITECTURES = amd64 arm64
+IMAGE_TAG = $(VERSION)$(if $(SUFFIX),-$(SUFFIX))
+SUFFIX =
 BUILD = $(BUILDER) build $(BUILD_OPTIONS) --build-arg VERSION=$(VERSION) \
 	--build-arg REVISION=$(shell git rev-parse HEAD) --build-arg SOURCE=$(SOURCE) \
 	--build-arg CREATED=$(shell TZ=UTC git log -1 --date=iso-strict-local --format=%cd | sed 's/+00:00/Z/')
 
 .PHONY: image-controller image-tracker image-trainer image-recipes image-recipes-cpu images push
 image-controller: ## Build the controller's image: REGISTRY/controller:VERSION
-	$(BUILD) --target controller -t $(REGISTRY)/controller:$(VERSION) .
+	$(BUILD) --target controller -t $(REGISTRY)/controller:$(IMAGE_TAG) .
 image-tracker: ## Build the tracker's image: REGISTRY/tracker:VERSION
-	$(BUILD) --target tracker -t $(REGISTRY)/tracker:$(VERSION) .
+	$(BUILD) --target tracker -t $(REGISTRY)/tracker:$(IMAGE_TAG) .
 image-trainer: ## Build the trainer's image: REGISTRY/trainer:VERSION (gigabytes)
-	$(BUILD) --target trainer -t $(REGISTRY)/trainer:$(VERSION) .
+	$(BUILD) --target trainer -t $(REGISTRY)/trainer:$(IMAGE_TAG) .
 image-recipes: ## Build the image for spec.recipe: REGISTRY/recipes:VERSION (gigabytes)
-	$(BUILD) --target recipes -t $(REGISTRY)/recipes:$(VERSION) .
+	$(BUILD) --target recipes -t $(REGISTRY)/recipes:$(IMAGE_TAG) .
 image-recipes-cpu: ## Build it without CUDA, from TORCH_WHEEL: REGISTRY/recipes-cpu:VERSION
 	$(BUILD) --target recipes-cpu --build-arg TORCH_WHEEL="$$TORCH_WHEEL" \
-		-t $(REGISTRY)/recipes-cpu:$(VERSION) .
+		-t $(REGISTRY)/recipes-cpu:$(IMAGE_TAG) .
 images: image-controller image-tracker image-trainer image-recipes ## Build all images, with the labels of a release
 push: ## Push all images to REGISTRY
-	$(BUILDER) push $(REGISTRY)/controller:$(VERSION)
-	$(BUILDER) push $(REGISTRY)/tracker:$(VERSION)
-	$(BUILDER) push $(REGISTRY)/trainer:$(VERSION)
-	$(BUILDER) push $(REGISTRY)/recipes:$(VERSION)
+	$(BUILDER) push $(REGISTRY)/controller:$(IMAGE_TAG)
+	$(BUILDER) push $(REGISTRY)/tracker:$(IMAGE_TAG)
+	$(BUILDER) push $(REGISTRY)/trainer:$(IMAGE_TAG)
+	$(BUILDER) push $(REGISTRY)/recipes:$(IMAGE_TAG)
+
+.PHONY: push-index
+push-index: ## Join the images pushed with SUFFIX=amd64 and SUFFIX=arm64 under the tag VERSION
+	set -e; for name in controller tracker trainer recipes; do \
+		image=$(REGISTRY)/$$name:$(VERSION); \
+		docker buildx imagetools create --tag $$image $(addprefix $$image-,$(ARCHITECTURES)); \
+	done
 
 # TESTED is the commit that has passed all of test-release, here or in the jobs of a workflow.
 TESTED ?= $(shell cat $(TESTED_FILE) 2> /dev/null)

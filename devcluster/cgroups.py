@@ -6,6 +6,8 @@ import contextlib
 import os
 import pathlib
 
+from devcluster import report
+
 ROOT = pathlib.Path("/sys/fs/cgroup")
 
 
@@ -24,6 +26,7 @@ def create(node: str) -> None:
 
     The kubelet does not start if its cgroup is missing in a hierarchy.
     """
+    _enable_controllers(ROOT)
     for hierarchy in hierarchies():
         group = hierarchy / node
         group.mkdir(exist_ok=True)
@@ -32,6 +35,26 @@ def create(node: str) -> None:
             inherited = hierarchy / name
             if inherited.exists() and not (group / name).read_text().strip():
                 (group / name).write_text(inherited.read_text())
+
+
+def _enable_controllers(hierarchy: pathlib.Path) -> None:
+    """Pass all controllers of a v2 hierarchy on to its children.
+
+    systemd enables only those that it uses, but the kubelet also demands cpuset and hugetlb.
+    """
+    available, enabled = hierarchy / "cgroup.controllers", hierarchy / "cgroup.subtree_control"
+    if not available.exists():
+        return
+    missing = sorted(set(available.read_text().split()) - set(enabled.read_text().split()))
+    if not missing:
+        return
+    try:
+        enabled.write_text(" ".join(f"+{name}" for name in missing))
+    except OSError as error:
+        raise report.DevclusterError(
+            f"cannot enable {', '.join(missing)} in {enabled}: {error.strerror}; "
+            "start the cluster on a machine or a virtual machine, not in a container"
+        ) from error
 
 
 def members(node: str) -> list[int]:

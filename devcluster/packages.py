@@ -9,6 +9,8 @@ from devcluster import report, shell
 # Debian package → a program or a file that exists if the package is installed.
 NEEDED = {
     "mmdebstrap": "mmdebstrap",
+    # Ubuntu lacks the keys with which mmdebstrap verifies the base image's packages.
+    "debian-archive-keyring": "/usr/share/keyrings/debian-archive-keyring.gpg",
     "buildah": "buildah",
     "docker-registry": "docker-registry",
     "containernetworking-plugins": "/usr/lib/cni/ptp",
@@ -22,8 +24,9 @@ NEEDED = {
     "libseccomp-dev": "/usr/include/seccomp.h",
     "pkg-config": "pkg-config",
     "prometheus": "promtool",
-    "chromium": "chromium",
 }
+BROWSER = {"chromium": "chromium"}
+"""What only the tests of web pages need."""
 SERVICES = ("docker-registry", "nginx", "prometheus", "prometheus-node-exporter")
 """Services that Debian starts when it installs docker-registry, nginx-light or prometheus."""
 UNITS = pathlib.Path("/lib/systemd/system")

@@ -10,16 +10,36 @@ env:
   SOURCE: ${{ github.server_url }}/${{ github.repository }}
 jobs:
   images:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+        - {architecture: amd64, machine: ubuntu-24.04}
+        - {architecture: arm64, machine: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.machine }}
+    env: {ARCHITECTURE: "${{ matrix.architecture }}"}
     timeout-minutes: 60
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
-    - run: make images
+    - run: .ci/free-disk
+    - run: make images SUFFIX="$ARCHITECTURE"
     - uses: docker/login-action@5e57cd118135c172c3672efd75eb46360885c0ef # v3.6.0
       if: github.ref_type == 'tag'
       with:
         registry: ghcr.io
         username: ${{ github.actor }}
         password: ${{ github.token }}
-    - run: make push
+    - run: make push SUFFIX="$ARCHITECTURE"
       if: github.ref_type == 'tag'
+  index: # one name for both architectures
+    if: github.ref_type == 'tag'
+    needs: images
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+    - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+    - uses: docker/login-action@5e57cd118135c172c3672efd75eb46360885c0ef # v3.6.0
+      with:
+        registry: ghcr.io
+        username: ${{ github.actor }}
+        password: ${{ github.token }}
+    - run: make push-index

@@ -25,7 +25,7 @@ jobs:
       with: {python-version: "3.11"}
     - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
       with: {go-version: "1.26", cache: false}
-    - run: make publish TESTED=$GITHUB_SHA
+    - run: make publish TESTED="$GITHUB_SHA"
       # In the environment, where the name of a tag is text and no program.
       env: {GH_TOKEN: "${{ github.token }}", TAG: "${{ github.ref_name }}"}
   wheels: # the job release adds the wheel for Linux on x86-64, and the one without a compiled kernel

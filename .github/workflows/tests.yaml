@@ -31,18 +31,16 @@ jobs:
   test-cluster:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    container: {image: "python:3.11-bookworm", options: --privileged}
-    env: # the checkout belongs to another user than the container's, so git would refuse it
-      GIT_CONFIG_COUNT: "1"
-      GIT_CONFIG_KEY_0: safe.directory
-      GIT_CONFIG_VALUE_0: "*"
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       with: {fetch-depth: 0} # tests run released versions
+    - run: .ci/free-disk
+    - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
+      with: {python-version: "3.11"}
     - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
       with: {go-version: "1.26", cache: false}
     - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
       with:
         path: ~/.cache/fedtrain
-        key: test-${{ hashFiles('constraints.txt', 'pyproject.toml', 'devcluster/go/*/go.sum') }}
-    - run: make test-cluster
+        key: cluster-${{ hashFiles('constraints.txt', 'pyproject.toml', 'devcluster/go/*/go.sum') }}
+    - run: .ci/as-root make test-cluster

@@ -1,5 +1,5 @@
-"""Tests the GitHub workflows: they call only make targets, which everybody can run, and use pinned
-actions.
+"""Tests the GitHub workflows: they call make targets or the README's commands, which everybody can
+run, and use pinned actions.
 """
 
 import os
@@ -12,7 +12,11 @@ from typing import Any
 import pytest
 import yaml
 
+from fedtrain.contract import VERSION
+from tests.support import docs
+
 ROOT = Path(__file__).parents[2]
+KIND = ROOT / ".github/workflows/kind.yaml"
 WORKFLOWS = sorted((ROOT / ".github" / "workflows").glob("*.yaml"))
 TARGETS = set(re.findall(r"^([a-z][a-z-]*):", (ROOT / "Makefile").read_text(), re.M))
 
@@ -23,12 +27,12 @@ def jobs(path: Path) -> Iterator[tuple[str, dict[str, Any]]]:
     yield from ((name, job) for name, job in found.items() if "uses" not in job)
 
 
-@pytest.mark.parametrize("path", WORKFLOWS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", sorted(set(WORKFLOWS) - {KIND}), ids=lambda path: path.stem)
 def test_every_command_is_a_target_of_make_that_exists(path: Path) -> None:
     commands = [step["run"] for _, job in jobs(path) for step in job["steps"] if "run" in step]
     assert commands
-    for command in commands:
-        match = re.fullmatch(r"make ([a-z-]+)( [A-Z]+=[\w.$-]+)*", command)
+    for command in set(commands) - {".ci/free-disk"}:
+        match = re.fullmatch(r'(?:\.ci/as-root )?make ([a-z-]+)( [A-Z]+=[\w.$"-]+)*', command)
         assert match is not None, command
         assert match[1] in TARGETS, command
 
@@ -54,13 +58,14 @@ def test_every_job_that_runs_tests_fetches_the_released_versions() -> None:
 
 
 def test_a_release_waits_for_every_part_of_test_release_and_repeats_none() -> None:
-    ((_, job),) = jobs(ROOT / ".github/workflows/test-release.yaml")
+    (_, job), (_, cluster) = jobs(ROOT / ".github/workflows/test-release.yaml")
     (parts,) = re.findall(r"^RELEASE_PARTS = (.+)$", (ROOT / "Makefile").read_text(), re.M)
-    assert job["strategy"]["matrix"]["part"] == parts.split()
+    assert {*job["strategy"]["matrix"]["part"], "cluster"} == set(parts.split())
+    assert cluster["steps"][-1]["run"].endswith("make test-release PART=cluster")
     found = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
     assert found["test"]["uses"] == "./.github/workflows/test-release.yaml"
     assert found["release"]["needs"] == found["images"]["needs"] == "test"
-    assert found["release"]["steps"][-1]["run"] == "make publish TESTED=$GITHUB_SHA"
+    assert found["release"]["steps"][-1]["run"] == 'make publish TESTED="$GITHUB_SHA"'
 
 
 def test_the_name_of_a_tag_is_no_program(tmp_path: Path) -> None:
@@ -85,3 +90,48 @@ def test_images_have_lowercase_names_whatever_the_repository_is_called() -> None
     said = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
     names = re.findall(r"registry\.example\.com/(\w+/\w+)/", said.stdout)
     assert set(names) == {"owner/fedtrain"}
+
+
+def test_a_job_types_the_readmes_commands_for_kind() -> None:
+    ((_, job),) = jobs(KIND)
+    typed = [step["run"] for step in job["steps"] if "run" in step and "if" not in step]
+    shown = docs.commands(ROOT / "README.md")
+    assert typed == shown[shown.index("kind create cluster") :]
+
+
+def test_clusters_start_as_root_on_the_runner_itself() -> None:
+    every = [job for path in WORKFLOWS for _, job in jobs(path)]
+    starting = [job for job in every if job["steps"][-1].get("run", "").endswith("cluster")]
+    assert len(starting) == 2
+    for job in starting:
+        assert "container" not in job
+        assert job["steps"][-1]["run"].startswith(".ci/as-root ")
+
+
+def record_docker(folder: Path, *arguments: str) -> str:
+    """The arguments with which make calls docker, one line for each call."""
+    (folder / "docker").write_text('#!/bin/sh\necho "$@"\n')
+    (folder / "docker").chmod(0o755)
+    environment = {"PATH": f"{folder}:{os.environ['PATH']}"}
+    return subprocess.check_output(["make", "-s", *arguments], cwd=ROOT, env=environment, text=True)
+
+
+def test_kind_loads_the_image_that_make_builds(tmp_path: Path) -> None:
+    (built,) = re.findall(r" -t (\S+)", record_docker(tmp_path, "image-controller"))
+    assert f"kind load docker-image {built}" in docs.commands(ROOT / "README.md")
+
+
+def test_each_published_name_joins_the_images_of_both_architectures(tmp_path: Path) -> None:
+    job = dict(jobs(ROOT / ".github/workflows/images.yaml"))["images"]
+    pushed, joined = [], []
+    for entry in job["strategy"]["matrix"]["include"]:
+        said = record_docker(tmp_path, "images", "push", f"SUFFIX={entry['architecture']}")
+        built = re.findall(r" -t (\S+)", said)
+        assert re.findall(r"^push (\S+)", said, re.M) == built
+        pushed += built
+    for line in record_docker(tmp_path, "push-index").splitlines():
+        name, *sources = line.partition("--tag ")[2].split()
+        assert name.endswith(f":{VERSION}")
+        assert sources == [f"{name}-amd64", f"{name}-arm64"]
+        joined += sources
+    assert sorted(joined) == sorted(pushed) != []

@@ -1,0 +1,21 @@
+# The README's commands for kind, exactly as printed. The runner has Docker, kind, Helm and kubectl.
+name: kind
+on:
+  push: {branches: [main]}
+  pull_request:
+permissions: {contents: read}
+jobs:
+  hello:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+    - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+    - run: kind create cluster
+    - run: make image-controller
+    - run: kind load docker-image fedtrain/controller:0.7.0
+    - run: helm install fedtrain charts/fedtrain -n fedtrain --create-namespace --wait
+    - run: kubectl apply -n fedtrain -f examples/hello.yaml
+    - run: kubectl wait -n fedtrain fedt/hello --for=condition=Complete --timeout=5m
+    - run: kubectl get -n fedtrain fedt
+    - if: failure()
+      run: kubectl describe -n fedtrain pods,pvc,fedt
