@@ -14,6 +14,7 @@ from fedtrain.recipes.data import DataOptions, file_digests, pieces, prepare_spl
 from fedtrain.recipes.data.tokenizing import TokenizePass
 from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.records import decode, get_tokenizer, load
+from tests.support.share_imitation import hide_names, mount_as, restrict_locks
 
 
 def write_lines(count, seed=0):
@@ -196,3 +197,27 @@ def test_a_file_that_is_cut_short_or_not_compressed_is_refused(tmp_path, suffix,
     content = compress(text, suffix)[:-40] if is_cut else text
     with pytest.raises(DataError, match=f"a.jsonl.{suffix}.*cut short, damaged, or not compressed"):
         load(tmp_path, f"a.jsonl.{suffix}", content)
+
+
+def test_a_piece_that_another_node_has_finished_is_kept(tmp_path, written, monkeypatch):
+    (tmp_path / "a.jsonl").write_text(write_lines(10))
+    expected, work = list(read(tmp_path)[0]), pieces.Corpus._work
+    finished = list_pieces(tmp_path)
+
+    def work_with_an_old_view(*given, **named):
+        hide_names(monkeypatch, *finished)
+        work(*given, **named)
+
+    restrict_locks(monkeypatch)
+    monkeypatch.setattr(pieces.Corpus, "_work", work_with_an_old_view)
+    assert list(read(tmp_path)[0]) == expected
+    assert len(written) == 1
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_several_nodes_are_warned_of_local_locks(tmp_path, monkeypatch, capsys, nodes):
+    (tmp_path / "a.jsonl").write_text(write_lines(10))
+    mount_as(monkeypatch, tmp_path, "cifs", "rw,nobrl")
+    monkeypatch.setenv("WORLD_SIZE", str(nodes))
+    read(tmp_path)
+    assert ("mounted with nobrl" in capsys.readouterr().err) == (nodes > 1)

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from benchmarks.harness.sealed_federation import updates
+from fedtrain.common import mounts
 from fedtrain.errors import FedtrainError
 from fedtrain.files import publication
-from fedtrain.sealing import key_holder
 
 pytestmark = pytest.mark.promise
 
@@ -29,7 +29,7 @@ def mount(tmp_path, monkeypatch):
         if kind is not None:
             own = f"{os.major(device)}:{os.minor(device)} / /scratch rw shared:1 - {kind} x rw"
             table.write_text(f"1 0 999:9 / /other rw - cifs x rw\n2 1 {own}\n")
-        monkeypatch.setattr(key_holder, "_MOUNTS", table, raising=False)
+        monkeypatch.setattr(mounts, "MOUNT_TABLE", table)
         monkeypatch.setattr(os, "link", refuse)
 
     return mount_as

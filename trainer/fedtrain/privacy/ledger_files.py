@@ -5,7 +5,7 @@ Scripts can write a ledger's `privacy/`, so no write follows a link there, nor t
 
 import contextlib
 import errno
-import fcntl
+import functools
 import json
 import os
 import stat
@@ -13,7 +13,9 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
+from fedtrain.common import locks
 from fedtrain.files import publication
+from fedtrain.log import log
 
 FOLDER = "privacy"
 LEDGER_FILE = "ledger.json"
@@ -55,7 +57,8 @@ def find_site(folder: Path) -> Path | None:
     """The site's folder that is or contains `folder`, or None if its ledger stands alone. A link
     belongs to a site both if it is inside one and if it points into one."""
     around = (folder, Path(os.path.abspath(folder)).parent, folder.resolve().parent)
-    for one in around:
+    for one in dict.fromkeys(around):
+        locks.refresh_folder(one / FOLDER)
         if one.name.endswith(MEMBER_SUFFIX) or (one / FOLDER / SITE_FILE).exists():
             return one.resolve()
     return None
@@ -70,6 +73,7 @@ def list_site(site: Path) -> list[Path]:
     """The site's folder, and those of its subfolders that have a ledger, each under one name."""
     found = {site.resolve(): site}
     for path in sorted(site.glob("*"), key=lambda path: (path.is_symlink(), path)):
+        locks.refresh_folder(path)
         if (path / FOLDER).is_dir():
             found.setdefault(path.resolve(), path)
     return list(found.values())
@@ -102,6 +106,7 @@ def copy_site(source: Path, target: Path, own: str = "") -> None:
 
 def read_files(folder: Path) -> dict[str, bytes]:
     """The contents of the ledger's files that exist, by name."""
+    locks.refresh_folder(folder / FOLDER)
     found = {}
     for name in FILES:
         try:
@@ -159,8 +164,20 @@ def locked(folder: Path) -> Iterator[None]:
             stack.callback(os.close, lock)
             publication.sync_folder(one)
             _make_group_writable(lock)
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            locks.take_lock(lock, one / FOLDER / "lock")
+        _warn_of_local_locks(site)
         yield
+
+
+@functools.lru_cache(maxsize=64)
+def _warn_of_local_locks(folder: Path) -> None:
+    """Warn once in a process. The ledger stays usable, because it is safe on a single node."""
+    if option := locks.find_local_option(folder):
+        log(
+            f"warning: the privacy ledger in {folder} is mounted with {option}, so trainings on "
+            "different nodes cannot see each other's locks, and together may exceed the privacy "
+            "limit; remove that mount option"
+        )
 
 
 def write_document(folder: Path, name: str, document: dict[str, Any]) -> None:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, mounts
 from fedtrain.contract import (
     OPENING_LABEL,
     SCHEMA_FILE,
@@ -44,8 +44,6 @@ from fedtrain.sealing.masks import masks_known_to, seed_context
 from fedtrain.sealing.summed_updates import Member, UpdateSet, digest_update_set
 
 _DIGEST_FILE = "digest"
-_MOUNTS = Path("/proc/self/mountinfo")
-_SMB_TYPES = ("cifs", "smb3")
 
 
 class UnsignedUpdates(FedtrainError):
@@ -199,26 +197,15 @@ def _create_record(record: Path, digest: str) -> None:
         except OSError as error:
             if error.errno not in {*publication.NOT_SUPPORTED, errno.EPERM}:
                 raise
-    if (kind := _find_file_system(record.parent)) not in _SMB_TYPES:
+    if not (mount := mounts.find_mount(record.parent)).is_smb:
         raise TryAgain(
             "ScratchUnsupported",
-            f"the scratch volume ({kind or 'of unknown type'}) has no hard links, which is typical "
-            "of a mounted bucket, so two pods could open different sums of a round; put this key "
-            "holder's scratch on a disk, NFS or an SMB share",
+            f"the scratch volume ({mount.type or 'of unknown type'}) has no hard links, which is "
+            "typical of a mounted bucket, so two pods could open different sums of a round; put "
+            "this key holder's scratch on a disk, NFS or an SMB share",
         )
     with publication.Publication(record, _DIGEST_FILE) as new:
         new.commit(digest)
-
-
-def _find_file_system(folder: Path) -> str | None:
-    """The type of a folder's file system, such as ext4, or None outside Linux."""
-    if not _MOUNTS.exists():
-        return None
-    device = folder.stat().st_dev
-    for fields in map(str.split, _MOUNTS.read_text(errors="replace").splitlines()):
-        if fields[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:
-            return fields[fields.index("-") + 1]
-    return None
 
 
 def _decrypt_masks(

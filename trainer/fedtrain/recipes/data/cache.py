@@ -8,7 +8,6 @@ that were embedded in records. A large corpus has many such pieces.
 
 import bisect
 import contextlib
-import fcntl
 import functools
 import itertools
 import os
@@ -20,6 +19,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from fedtrain.common import locks
 from fedtrain.errors import TryAgain
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
@@ -145,17 +145,26 @@ def open_entries(cache_dir: Path, name_entries: Callable[[], list[str]]) -> Iter
     as tokens. Several processes may be inside at once, but only one in `name_entries`.
     """
     make_folder(cache_dir)
-    with (cache_dir / "lock").open("a+") as in_use:
-        with (cache_dir / "naming.lock").open("a") as naming:
-            fcntl.flock(naming, fcntl.LOCK_EX)
+    _warn_of_local_locks(cache_dir)
+    with contextlib.ExitStack() as in_use:
+        with locks.hold_lock(cache_dir / "naming.lock"):
             keys = name_entries()
             if _list_others(cache_dir, keys):
-                fcntl.flock(in_use, fcntl.LOCK_EX)
-                _remove_entries(cache_dir, keys)
-            fcntl.flock(in_use, fcntl.LOCK_SH)
+                with locks.hold_lock(cache_dir / "lock"):
+                    _remove_entries(cache_dir, keys)
+            in_use.enter_context(locks.hold_lock(cache_dir / "lock", shared=True))
             for key in keys:
                 (cache_dir / key).mkdir(mode=0o770, exist_ok=True)
         yield [cache_dir / key for key in keys]
+
+
+def _warn_of_local_locks(cache_dir: Path) -> None:
+    is_one_node = os.environ.get("WORLD_SIZE", "1") == os.environ.get("LOCAL_WORLD_SIZE", "1")
+    if not is_one_node and (option := locks.find_local_option(cache_dir)):
+        log(
+            f"warning: the scratch volume is mounted with {option}, so nodes cannot see each "
+            "other's locks and may damage the token cache; remove that mount option"
+        )
 
 
 def remove_shared_caches(scratch: Path) -> None:
@@ -166,11 +175,9 @@ def remove_shared_caches(scratch: Path) -> None:
     """
     for cache_dir in scratch.glob(f"tokens/tokens-{'[0-9a-f]' * 32}"):
         try:
-            with (cache_dir / "lock").open("a") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                _remove_entries(cache_dir)
-        except BlockingIOError:
-            continue
+            with locks.hold_lock(cache_dir / "lock", waits=False) as is_mine:
+                if is_mine:
+                    _remove_entries(cache_dir)
         except OSError as error:
             log(f"cannot empty an old token cache ({error.strerror}); delete {scratch}/tokens")
 

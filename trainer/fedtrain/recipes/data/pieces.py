@@ -11,7 +11,6 @@ format works.
 """
 
 import contextlib
-import fcntl
 import itertools
 import json
 import math
@@ -26,7 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, locks
 from fedtrain.common.limits import count_usable_cpus
 from fedtrain.contract import DataFacts, Note, find_facts
 from fedtrain.errors import FedtrainError, TryAgain
@@ -257,16 +256,8 @@ def _measure(record: Record) -> int:
     return _RECORD_BYTES + sum(len(str(one).encode(errors="replace")) for one in values)
 
 
-@contextlib.contextmanager
-def _lock(path: Path, *, waits: bool) -> Iterator[bool]:
-    """Yield whether this process has the lock of `path`, which it does if it `waits`."""
-    with path.with_suffix(".lock").open("a") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | (0 if waits else fcntl.LOCK_NB))
-            is_mine = True
-        except BlockingIOError:
-            is_mine = False
-        yield is_mine
+def _lock(path: Path, *, waits: bool) -> contextlib.AbstractContextManager[bool]:
+    return locks.hold_lock(path.with_suffix(".lock"), waits=waits)
 
 
 @contextlib.contextmanager

@@ -1,7 +1,5 @@
 """Computes a frozen encoder's features of each record once, and stores them beside its tokens."""
 
-import contextlib
-import fcntl
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -12,6 +10,7 @@ import torch
 from numpy.typing import NDArray
 from torch.nn import functional
 
+from fedtrain.common import locks
 from fedtrain.common.silence import discard_output
 from fedtrain.log import log
 from fedtrain.privacy.model_snapshot import ModelSnapshot
@@ -134,7 +133,7 @@ class FeatureDataset:
     ) -> None:
         self._records, stem = records, records.stem
         path = stem.with_suffix(f".{digest.rpartition(':')[2]}.features")
-        with _lock(stem.with_suffix(".lock")):  # One rank computes, and the others wait for it.
+        with locks.hold_lock(stem.with_suffix(".lock")):  # One rank computes, and the others wait.
             if not path.exists():
                 _write(path, _extract_all(records, extractor, private=private))
         shape = len(records), extractor.size
@@ -168,10 +167,3 @@ def _write(path: Path, pieces: Iterator[NDArray[np.float32]]) -> None:
         file.flush()
         os.fsync(file.fileno())
     partial.rename(path)
-
-
-@contextlib.contextmanager
-def _lock(path: Path) -> Iterator[None]:
-    with path.open("a") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        yield

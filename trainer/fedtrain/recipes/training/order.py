@@ -11,7 +11,7 @@ import json
 from dataclasses import asdict, dataclass
 
 from fedtrain.checkpoint import round_state
-from fedtrain.common import atomic
+from fedtrain.common import atomic, locks
 from fedtrain.contract import describe_shortfall
 from fedtrain.distributed.collective import Ranks
 from fedtrain.files.publication import make_folder
@@ -79,7 +79,9 @@ def _read_last_slice(rnd: Round) -> Slice | None:
     if (task := get_task(rnd)) is None:
         return None
     try:
-        saved = json.loads((round_state.participant_folder(task) / POSITION_FILE).read_bytes())
+        folder = round_state.participant_folder(task)
+        locks.refresh_folder(folder)  # the last round may have run on another node
+        saved = json.loads((folder / POSITION_FILE).read_bytes())
         return Slice(**{name: int(value) for name, value in saved.items()})
     except FileNotFoundError:
         return None

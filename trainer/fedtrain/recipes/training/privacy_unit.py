@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from fedtrain.checkpoint import round_state
+from fedtrain.common import locks
 from fedtrain.contract import CONFIRM_UNIT_ENV, UNIT_UNCONFIRMED, ParticipantTask
 from fedtrain.errors import DataError
 from fedtrain.privacy import budget
@@ -22,7 +23,9 @@ CHECKED_FILE = "unit-checked"
 
 def check_unit(task: ParticipantTask, folder: Path, reader: Reader[Any, Any]) -> None:
     """Raises DataError (PrivacyUnitUnconfirmed) if the owner must first look at the people."""
-    if (round_state.participant_folder(task) / CHECKED_FILE).exists():
+    scratch = round_state.participant_folder(task)
+    locks.refresh_folder(scratch)  # the last round may have run on another node
+    if (scratch / CHECKED_FILE).exists():
         return
     is_confirmed = os.environ.get(CONFIRM_UNIT_ENV) == task.uid
     if reader.options.counts_without_ids and not is_confirmed and budget.has_trained(task):

@@ -1,0 +1,64 @@
+"""A limit holds although a node's view of a share may be out of date."""
+
+import errno
+import fcntl
+from dataclasses import replace
+
+import pytest
+
+from fedtrain.privacy import ledger
+from tests.support.privacy.ledger_entries import LINE
+from tests.support.share_imitation import hide_names, mount_as, restrict_locks
+
+pytestmark = pytest.mark.promise
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "missed"),
+    [
+        ("own", "own", "own/privacy/ledger.json"),
+        ("site/a", "site/b", "site/a/privacy/ledger.json"),
+        ("site/a", "site/b", "site/a/privacy"),
+        ("site/a", "site/b", "site/privacy/site"),
+        ("x.member/a", "y.member/b", "x.member/a/privacy"),
+    ],
+)
+def test_two_nodes_cannot_both_spend_the_last_of_a_limit(
+    tmp_path, monkeypatch, first, second, missed
+):
+    ledger.mark_site(tmp_path / "site")
+    spent = ledger.record(tmp_path / first, LINE).epsilon(LINE.delta)
+    ledger.set_limit(tmp_path / second, 1.1 * spent, LINE.delta)
+    restrict_locks(monkeypatch)
+    hide_names(monkeypatch, tmp_path / missed)
+    with pytest.raises(ledger.BudgetSpentError):
+        ledger.record(tmp_path / second, replace(LINE, uid="77aa"))
+
+
+@pytest.mark.parametrize(
+    ("kind", "option", "warnings"),
+    [
+        ("nfs", "nolock", 1),
+        ("nfs", "local_lock=all", 1),
+        ("nfs4", "local_lock=flock", 1),
+        ("cifs", "nobrl", 1),
+        ("nfs4", "local_lock=none", 0),
+        ("nfs4", "local_lock=posix", 0),
+    ],
+)
+def test_local_locks_get_one_warning(tmp_path, monkeypatch, capsys, kind, option, warnings):
+    mount_as(monkeypatch, tmp_path, kind, f"rw,{option},hard")
+    ledger.record(tmp_path, LINE)
+    assert len(ledger.record(tmp_path, replace(LINE, round=2)).lines) == 2
+    printed = capsys.readouterr().err
+    assert printed.count("warning:") == printed.count(f"mounted with {option}") == warnings
+
+
+def test_nothing_is_spent_without_a_lock(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr(fcntl, "flock", refuse)
+    with pytest.raises(OSError, match=r"cannot lock files; .*privacy/lock"):
+        ledger.record(tmp_path, LINE)
+    assert ledger.read(tmp_path).is_new
