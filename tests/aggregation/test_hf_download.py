@@ -234,3 +234,9 @@ def test_without_hard_links_the_files_leave_the_cache_so_that_none_exists_twice(
     hf_download._publish(task, snapshot, dict.fromkeys(contents, "0" * 64), folder)
     assert {file.name: file.read_text() for file in folder.glob("[!.]*")} == contents
     assert list(blobs.iterdir()) == []
+
+
+def test_an_unfinished_download_is_closed_to_other_users(tmp_path: Path, hub: Mirror) -> None:
+    code, _ = finish(start(tmp_path, hub, None, "org/torn"), tmp_path)
+    assert code != 0
+    assert (tmp_path / "base/.cache").stat().st_mode & 0o7 == 0

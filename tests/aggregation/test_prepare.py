@@ -33,7 +33,24 @@ def test_the_folders_are_made_for_the_group_whatever_the_umask(tmp_path: Path) -
     found = sorted(str(path.relative_to(root)) for path in folders)
     assert found == ["global", "global/0", "updates", "updates/north", "updates/south"]
     for folder in [root, *folders]:
-        assert folder.stat().st_mode & 0o7777 == 0o2770
+        is_above_a_mount = folder in (root, root / "global", root / "updates")
+        assert folder.stat().st_mode & 0o7777 == (0o2771 if is_above_a_mount else 0o2770)
+
+
+def test_an_older_versions_folders_let_the_kubelet_pass_but_expose_nothing(tmp_path: Path) -> None:
+    root = tmp_path / "digits-1a2b3c4d"
+    for name in ("global/0", "updates/north", "base/.cache"):
+        publication.make_folder(root / name)
+    (root / "base/.cache").chmod(0o755)
+    for file in (root / "notes.txt", tmp_path / "elsewhere"):
+        file.touch()
+        file.chmod(0o644)
+    (root / "link").symlink_to(tmp_path / "elsewhere")
+    prepare.prepare(TASK, root)
+    rights = {path.name: path.stat().st_mode & 0o7 for path in [root, *root.rglob("*")]}
+    assert rights.pop("link") == 4
+    granted = {name: bits for name, bits in rights.items() if bits}
+    assert granted == {root.name: 1, "global": 1, "updates": 1, "base": 1}
 
 
 def test_a_second_preparation_keeps_existing_folders(tmp_path: Path) -> None:

@@ -5,8 +5,10 @@ full reason.
 """
 
 import re
+import shlex
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from pathlib import PurePosixPath
 
 from fedoperator.resources import pod_events, quotas
 from fedoperator.resources.labels import INDEX_ANNOTATION
@@ -134,8 +136,25 @@ def _explain_waiting_container(pod: View) -> Problem | None:
             )
             return Problem(reason="ImagePullFailed", message=message)
         if reason and reason not in ("ContainerCreating", "PodInitializing"):
-            return Problem(reason=reason, message=waiting.get("message") or reason)
+            message = waiting.get("message") or reason
+            return Problem(reason=reason, message=_add_sub_path_remedy(message, pod))
     return None
+
+
+def _add_sub_path_remedy(message: str, pod: View) -> str:
+    """Name the folders that the kubelet must pass, because it keeps the cause to its own log."""
+    failed = re.search(r'failed to prepare subPath for volumeMount "([^"]+)"', message)
+    if failed is None:
+        return message
+    above: set[str] = set()
+    for container in pod["spec"]["containers"]:
+        for mount in container.get("volumeMounts") or ():
+            if mount["name"] == failed[1]:
+                above.update(map(str, PurePosixPath(mount.get("subPath") or "").parents[:-1]))
+    command = "chmod o+rx ."
+    if above:
+        command += f" && chmod o+x {shlex.join(sorted(above))}"
+    return f"{message}; if that volume squashes root, as NFS does, run in its root: {command}"
 
 
 def _explain_unschedulable(pod: View) -> Problem | None:

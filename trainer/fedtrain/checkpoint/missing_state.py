@@ -13,7 +13,7 @@ from pathlib import Path
 
 from fedtrain.checkpoint.user_state import ALWAYS, STATE_FILE, TENSORS_FILE, State
 from fedtrain.errors import DataError
-from fedtrain.files.publication import Publication
+from fedtrain.files.publication import Publication, refresh_path
 from fedtrain.files.tensorfile import TensorFile, read_text
 from fedtrain.log import log
 
@@ -111,5 +111,6 @@ def _copy(source: Path, target: Path) -> None:
 
 def _remove_leftovers(target: Path) -> None:
     """Remove the rest of a pruned state, but not a state that another task has just put there."""
+    refresh_path(target / STATE_FILE)
     if not (target / STATE_FILE).exists():
         shutil.rmtree(target, ignore_errors=True)

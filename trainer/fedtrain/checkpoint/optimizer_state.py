@@ -26,6 +26,7 @@ from fedtrain.checkpoint.storage import INDEX_FILE, CheckpointError
 from fedtrain.contract import ParticipantTask
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError, TryAgain
+from fedtrain.files import publication
 from fedtrain.log import log
 
 KEEP = "Keep"
@@ -96,6 +97,7 @@ class OptimizerState:
         if accepted is None or ahead is not None:
             return
         folder = _folder(task, accepted)
+        publication.refresh_path(folder / INDEX_FILE)
         if not self._ranks.broadcast((folder / INDEX_FILE).exists()):
             if self._ranks.rank == 0:
                 log(STATE_LOST.format(*accepted))

@@ -95,6 +95,7 @@ class RoundState:
         if self.accepted is None:
             return None
         folder = self.folder / "{}-{}".format(*self.accepted)
+        publication.refresh_path(folder / STATE_FILE)
         return folder if (folder / STATE_FILE).exists() else None
 
     @property
@@ -150,9 +151,8 @@ class RoundState:
         if not self.persistent:
             log_once(f"{SCRATCH_ENV} is not set: the personal model is kept for this process only")
         with scratch_errors("StateNotSaved"):
-            if folder.exists():
-                # The process that saved this folder died before it published its receipt.
-                shutil.rmtree(folder)
+            # A process may have saved this folder, and died before it published its receipt.
+            publication.remove(folder)
             with publication.Publication(folder, METRICS_FILE) as new:
                 for model in models:
                     model.write(new.path)
@@ -276,6 +276,7 @@ class RoundStateWriter:
         """
         with scratch_errors("StateNotSaved"):
             first = self._ranks.rank == 0
+            publication.refresh_path(self._target)
             if first and self._target.exists():
                 shutil.rmtree(self._target)
             if first and (state or saved) and not self._round_state.persistent:

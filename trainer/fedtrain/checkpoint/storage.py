@@ -135,6 +135,7 @@ def read(folder: Path, ranks: Ranks) -> Checkpoint:
     files = sorted(index["files"].items())[ranks.rank :: ranks.world]
 
     def verify() -> None:
+        publication.refresh_path(folder)
         for name, wanted in files:
             if _hash_file(folder / name, index["version"]) != wanted:
                 raise ValueError(f"{name} was changed or damaged since it was written")

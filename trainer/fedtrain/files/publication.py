@@ -14,11 +14,13 @@ import ctypes
 import errno
 import os
 import shutil
+import stat
 import uuid
 from collections.abc import Mapping
 from pathlib import Path
 from typing import IO, Any, Self
 
+from fedtrain.common.locks import refresh_folder
 from fedtrain.contract import RECEIPT_FILE, TEMPORARY_PREFIX
 from fedtrain.errors import ExchangeError
 
@@ -33,6 +35,7 @@ _OCCUPIED = frozenset({errno.EEXIST, errno.ENOTEMPTY})
 
 def read_receipt(folder: Path, receipt: str = RECEIPT_FILE) -> str | None:
     """The text of the folder's receipt, or None if the folder was not published."""
+    refresh_path(folder / receipt)
     try:
         with open(folder / receipt, encoding="utf-8") as file:
             return file.read(RECEIPT_LIMIT)
@@ -47,7 +50,6 @@ def read_receipt_checked(folder: Path, receipt: str = RECEIPT_FILE) -> str | Non
     proves that nothing was published.
     """
     try:
-        refresh_path(folder)
         return read_receipt(folder, receipt)
     except OSError as error:
         why = error.strerror or error
@@ -59,11 +61,14 @@ def refresh_path(path: Path) -> None:
     """Let this node see a path that another node may have created. Raises OSError.
 
     An NFS client remembers for up to a minute that a name is missing, unless its folder is opened.
+    An SMB client does so for a second, unless its folder is listed.
     """
     for folder in reversed(path.parents):
         # The caller's own access reports these errors, and may pass a folder that it cannot read.
         with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
             os.close(os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+    if not os.path.lexists(path):
+        refresh_folder(path.parent)
 
 
 class Publication:
@@ -115,13 +120,34 @@ def make_folder(folder: Path) -> None:
         return
     make_folder(folder.parent)
     with contextlib.suppress(FileExistsError):
-        folder.mkdir()
+        folder.mkdir(mode=0o770)
         with contextlib.suppress(PermissionError):
-            folder.chmod(0o2770)  # a mode given to mkdir would lose the umask's bits
+            folder.chmod(0o2770)  # the mode given to mkdir has lost the umask's bits
+
+
+def let_others_pass(folder: Path) -> None:
+    """Let the kubelet reach a `subPath` below `folder`, also where root is squashed to `nobody`.
+
+    Others still cannot list the folder, but they could guess names. So its entries are closed to
+    them first, and whatever is created in it later must be closed too, as by `make_folder`. Of
+    nested folders, open the outer one first. Raises OSError.
+    """
+    mode = stat.S_IMODE(folder.stat().st_mode)
+    if mode & stat.S_IXOTH:
+        return
+    # Only an owner may change modes. The folder then stays closed, which most volumes don't mind.
+    with contextlib.suppress(PermissionError):
+        for entry in folder.iterdir():
+            with contextlib.suppress(FileNotFoundError):  # another pod's temporary folder
+                found = entry.lstat().st_mode
+                if found & stat.S_IRWXO and not stat.S_ISLNK(found):
+                    entry.chmod(stat.S_IMODE(found) & ~stat.S_IRWXO)
+        folder.chmod(mode | stat.S_IXOTH)
 
 
 def remove(folder: Path) -> None:
     """Remove a folder and its content, if it exists. Raises OSError."""
+    refresh_path(folder)
     with contextlib.suppress(FileNotFoundError):
         shutil.rmtree(folder)
 

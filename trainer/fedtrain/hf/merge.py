@@ -135,7 +135,9 @@ def _save(model: Any, out: Path, dtype: str) -> None:
     _rewrite_config(out)
     # safetensors ignores the umask, so a server that runs as another user could not read them.
     for weights in out.glob("*.safetensors"):
-        shutil.copymode(out / "config.json", weights)
+        # An SMB mount gives all files one mode, and refuses chmod to all but the mount's user.
+        if weights.stat().st_mode != (out / "config.json").stat().st_mode:
+            shutil.copymode(out / "config.json", weights)
 
 
 def _rewrite_config(out: Path) -> None:

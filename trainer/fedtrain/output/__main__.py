@@ -11,6 +11,7 @@ from fedtrain.common import installation
 from fedtrain.errors import ContractError
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.files.model_config import parse_object
+from fedtrain.files.publication import refresh_path
 
 
 def run_task(environment: Mapping[str, str]) -> contract.Message:
@@ -18,6 +19,8 @@ def run_task(environment: Mapping[str, str]) -> contract.Message:
     if not isinstance(task, contract.OutputTask):
         raise ContractError("BadTask", f"{type(task).__name__} is not a task for fedtrain.output")
     root, claim = Path(environment[contract.ROOT_ENV]), Path(environment[contract.OUTPUT_ENV])
+    if task.model is not None:
+        refresh_path(root / task.model.path)
     if task.merge:
         _require_modules(task, root, is_pod=claim == Path(contract.OUTPUT_MOUNT))
     from fedtrain.output import check, writer  # they need PyYAML, which a trainer's image may lack

@@ -23,6 +23,7 @@ from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedT
 from fedtrain.checkpoint.user_state import STATE_FILE, State
 from fedtrain.contract import ALONE_LABEL, ParticipantTask, Role
 from fedtrain.errors import ContractError, DataError, TryAgain
+from fedtrain.files import publication
 from fedtrain.files.layout import Array
 from fedtrain.files.lora_pairs import find_pairs
 from fedtrain.files.schema import TensorSpec
@@ -64,6 +65,7 @@ def train_alone(session: Session, evaluate: Evaluate | None) -> Iterator[Round]:
 def _find_progress(task: ParticipantTask, *, can_resume: bool) -> Attempt | None:
     """The last round that an earlier attempt saved. Without one, clear away all leftovers."""
     folder = RoundState.from_task(task, None).folder
+    publication.refresh_path(folder)
     saved = folder.glob(f"[0-9]*-[0-9]*/{STATE_FILE}") if can_resume else ()
     names = (file.parent.name.partition("-") for file in saved)
     last = max(((int(number), int(attempt)) for number, _, attempt in names), default=None)

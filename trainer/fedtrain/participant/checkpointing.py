@@ -279,6 +279,7 @@ class Checkpointer:
         """Folders with checkpoints of this round, the newest first."""
         assert self._folder is not None
         try:
+            publication.refresh_path(self._folder)
             names = [name for name in os.listdir(self._folder) if name.isdigit()]
         except OSError:
             return []

@@ -10,7 +10,7 @@ from fedtrain.contract import SCHEMA_FILE, TILE_BYTES, ModelRef, split_digest
 from fedtrain.distributed.collective import Ranks
 from fedtrain.distributed.sharded_digest import ContentMismatch, PieceHashes, joint_digest
 from fedtrain.errors import ContractError, TryAgain
-from fedtrain.files import codecs
+from fedtrain.files import codecs, publication
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import Array, TensorFileError, Tiles, item_size
 from fedtrain.files.lora_pairs import narrow_schema, truncate_factor
@@ -41,6 +41,7 @@ class GlobalModel:
         self, root: Path, model: ModelRef, ranks: Ranks, rank: int | None, *, hashed: bool = True
     ) -> None:
         with model_errors(model):
+            publication.refresh_path(root / model.path)
             self._full_schema = Schema.from_json(read_text(root / model.path / SCHEMA_FILE))
             self._file = open_model(root / model.path)
         self.schema = narrow_schema(self._full_schema, rank)

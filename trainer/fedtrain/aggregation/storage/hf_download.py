@@ -36,6 +36,7 @@ def fetch_model(task: FetchTask, root: Path, environment: Mapping[str, str]) -> 
     if receipt is None:
         ca = Path(environment.get(contract.FETCH_CA_ENV, ""))
         _check_secret(task, environment, ca)
+        publication.make_folder(cache)  # huggingface_hub would let everybody read it
         for unfinished in cache.glob("**/*.incomplete"):  # of a killed attempt, and never resumed
             unfinished.unlink(missing_ok=True)
         log(f"fetching {task.hub} at {task.revision or 'main'}")

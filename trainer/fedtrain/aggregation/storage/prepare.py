@@ -16,7 +16,12 @@ from fedtrain.common import atomic
 from fedtrain.common.job_log import log
 from fedtrain.contract import BASE_FOLDER, HUB_FILE, Message, PrepareTask
 from fedtrain.errors import ExchangeError, is_disk_full
-from fedtrain.files.publication import make_folder, rename_without_replacing
+from fedtrain.files.publication import (
+    let_others_pass,
+    make_folder,
+    refresh_path,
+    rename_without_replacing,
+)
 
 _DENIED = frozenset({errno.EACCES, errno.EPERM, errno.EROFS})
 
@@ -29,8 +34,10 @@ def prepare(task: PrepareTask, root: Path) -> Message:
     """
     folders = [root, root / "global", root / "global" / "0", root / "updates"]
     folders += [root / "updates" / participant for participant in task.participants]
-    if task.fetches:
-        folders.append((root / BASE_FOLDER).parent)
+    base = (root / BASE_FOLDER).parent
+    if task.fetches or os.path.isdir(base):
+        folders.append(base)
+    above_mounts = (root, root / "global", root / "updates", base)
     for folder in folders:
         try:
             make_folder(folder)
@@ -38,6 +45,8 @@ def prepare(task: PrepareTask, root: Path) -> Message:
                 check_store(root)
             else:
                 _probe_writable(folder)
+            if folder in above_mounts:
+                let_others_pass(folder)
             if folder.parent == root / "updates":
                 write_hub_token(folder)
         except OSError as error:
@@ -54,6 +63,7 @@ def write_hub_token(folder: Path) -> None:
     The write is atomic, because an empty token would lock the participant out of the hub for good.
     """
     path = folder / HUB_FILE
+    refresh_path(path)  # on NFS, the rename below would replace a token that is in use
     if os.path.lexists(path):
         return
     with (

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, AggregateTask, split_digest
 from fedtrain.errors import TryAgain
-from fedtrain.files import model_config
+from fedtrain.files import model_config, publication
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, Array, TensorFileError
 from fedtrain.files.manifest import Manifest
@@ -44,6 +44,7 @@ class GlobalModel:
 
 def open_global_model(task: AggregateTask, root: Path, opened: ExitStack) -> GlobalModel:
     folder = root / task.model.path
+    publication.refresh_path(folder)  # a shard on this node may have looked for it too early
     try:
         file = opened.enter_context(open_model(folder))
         text = read_text(folder / SCHEMA_FILE)
