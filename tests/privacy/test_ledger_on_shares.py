@@ -1,16 +1,24 @@
 """A limit holds although a node's view of a share may be out of date."""
 
 import errno
-import fcntl
+import math
+import time
 from dataclasses import replace
 
 import pytest
 
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
-from tests.support.share_imitation import hide_names, mount_as, restrict_locks
+from tests.support.share_imitation import hide_names, keep_target_open, mount_as, restrict_locks
 
 pytestmark = pytest.mark.promise
+
+
+@pytest.fixture(autouse=True)
+def pauses(monkeypatch):
+    seconds = []
+    monkeypatch.setattr(time, "sleep", seconds.append)
+    return seconds
 
 
 @pytest.mark.parametrize(
@@ -62,3 +70,37 @@ def test_nothing_is_spent_without_a_lock(tmp_path, monkeypatch):
     with pytest.raises(OSError, match=r"cannot lock files; .*privacy/lock"):
         ledger.record(tmp_path, LINE)
     assert ledger.read(tmp_path).is_new
+
+
+@pytest.mark.parametrize("kind", ["cifs", "nfs4"])
+def test_released_versions_get_time_to_see_a_new_file_on_smb(tmp_path, monkeypatch, pauses, kind):
+    mount_as(monkeypatch, tmp_path, kind)
+    ledger.record(tmp_path, LINE)
+    ledger.record(tmp_path, replace(LINE, round=2))
+    assert [seconds > 1 for seconds in pauses] == ([True] if kind == "cifs" else [])
+
+
+def test_a_writer_waits_for_a_reader_on_smb(tmp_path, monkeypatch):
+    ledger.record(tmp_path, LINE)
+    keep_target_open(monkeypatch, ledger.LEDGER_FILE, times=2)
+    ledger.record(tmp_path, replace(LINE, round=2))
+    assert len(ledger.read(tmp_path).lines) == 2
+
+
+def test_a_ledger_that_smb_has_deleted_for_its_successor_still_counts(tmp_path, monkeypatch):
+    mount_as(monkeypatch, tmp_path, "cifs")
+    ledger.record(tmp_path, LINE)
+    with monkeypatch.context() as patch:
+        keep_target_open(patch, ledger.LEDGER_FILE, times=math.inf)
+        with pytest.raises(PermissionError):
+            ledger.record(tmp_path, replace(LINE, round=2))
+    assert len(ledger.read(tmp_path).lines) == 2
+    ledger.set_limit(tmp_path, 8, LINE.delta)
+    assert (tmp_path / "privacy/ledger.json").exists()  # for released versions
+
+
+def test_a_half_written_first_ledger_does_not_count(tmp_path, monkeypatch):
+    mount_as(monkeypatch, tmp_path, "cifs")
+    (tmp_path / "privacy").mkdir()
+    (tmp_path / "privacy/.ledger.json.new").write_text('{\n "version": 1,\n')
+    assert len(ledger.record(tmp_path, LINE).lines) == 1

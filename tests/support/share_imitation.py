@@ -50,3 +50,19 @@ def mount_as(monkeypatch, folder: Path, kind: str, options: str = "rw") -> None:
     own = f"{os.major(device)}:{os.minor(device)} / /share rw shared:1 - {kind} server {options}"
     table.write_text(f"1 0 999:9 / /other rw - cifs server rw,nobrl\n2 1 {own}\n")
     monkeypatch.setattr(mounts, "MOUNT_TABLE", table)
+
+
+def keep_target_open(monkeypatch, name: str, times: float) -> None:
+    """Fail to replace the file `name`, and delete it, as SMB does while a reader has it open."""
+    real = os.replace
+
+    def replace(source, target, **folders):
+        nonlocal times
+        if Path(target).name != name or times <= 0:
+            return real(source, target, **folders)
+        times -= 1
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(target, dir_fd=folders.get("dst_dir_fd"))
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(os, "replace", replace)

@@ -1,9 +1,13 @@
 """Writes small files so that a reader never sees them half written."""
 
 import contextlib
+import errno
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
+
+_RENAME_TRIES, _RENAME_PAUSE_SECONDS = 200, 0.05
 
 
 @contextlib.contextmanager
@@ -28,4 +32,20 @@ def stage_file(path: Path, text: str, *, fsync: bool = False, mode: int = 0o666)
 def replace_file(path: Path, text: str) -> None:
     """Create or replace `path` in one step, without waiting for the disk."""
     with stage_file(path, text) as staged:
-        staged.replace(path)
+        rename_over(staged, path)
+
+
+def rename_over(source: Path | str, target: Path | str, folder: int | None = None) -> None:
+    """Like `os.replace`, optionally within an open `folder`, but wait for readers on SMB.
+
+    SMB refuses to replace a file that is open. Linux then deletes it as soon as it is closed, so
+    giving up at the first error would lose the file.
+    """
+    for tries_left in reversed(range(_RENAME_TRIES)):
+        try:
+            os.replace(source, target, src_dir_fd=folder, dst_dir_fd=folder)
+            return
+        except PermissionError as error:
+            if error.errno != errno.EACCES or not tries_left:
+                raise
+        time.sleep(_RENAME_PAUSE_SECONDS)

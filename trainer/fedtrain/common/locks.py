@@ -61,18 +61,19 @@ def take_lock(descriptor: int, path: Path, *, shared: bool = False, waits: bool 
     return True
 
 
-def refresh_folder(folder: Path) -> None:
-    """Let this node see a folder and its entries as other nodes have left them. Raises OSError.
+def refresh_folder(folder: Path) -> list[str]:
+    """Let this node see a folder as other nodes have left it, and list it. Raises OSError.
 
     NFS forgets that a name was missing once its folder is opened, but SMB only once it is listed.
     """
     try:
         if folder.parent != folder and not os.path.lexists(folder):
             refresh_folder(folder.parent)
-        os.listdir(folder)
+        return os.listdir(folder)
     except OSError as error:
         if error.errno not in _LEFT_TO_CALLER:
             raise
+        return []
 
 
 def find_local_option(folder: Path) -> str | None:

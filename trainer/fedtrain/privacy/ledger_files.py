@@ -9,11 +9,12 @@ import functools
 import json
 import os
 import stat
+import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from fedtrain.common import locks
+from fedtrain.common import atomic, locks, mounts
 from fedtrain.files import publication
 from fedtrain.log import log
 
@@ -45,6 +46,8 @@ CHARGES_FIRST_FILE = "charges-first"
 VERSION = 1
 SIZE_LIMIT = 2**25
 """Size in bytes of the largest file, which has room for about 100,000 lines."""
+_SMB_MISS_SECONDS = 1.1
+"""Linux's SMB client remembers a missing name for one second."""
 
 T = TypeVar("T")
 
@@ -106,20 +109,55 @@ def copy_site(source: Path, target: Path, own: str = "") -> None:
 
 def read_files(folder: Path) -> dict[str, bytes]:
     """The contents of the ledger's files that exist, by name."""
-    locks.refresh_folder(folder / FOLDER)
-    found = {}
+    listed, found = locks.refresh_folder(folder / FOLDER), {}
     for name in FILES:
-        try:
-            # A site's agent reads what scripts may have written, so it must not wait for a pipe.
-            descriptor = os.open(folder / FOLDER / name, os.O_RDONLY | os.O_NONBLOCK)
-        except (FileNotFoundError, NotADirectoryError):
-            continue
-        with open(descriptor, "rb") as file, parse_errors(folder, name):
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode) or status.st_size > SIZE_LIMIT:
-                raise ValueError(f"it is not a regular file of at most {SIZE_LIMIT} bytes")
-            found[name] = file.read(status.st_size)
+        content = _read_file(folder, name)
+        if content is None and (name in listed or _name_successor(name) in listed):
+            content = _read_successor(folder, name)
+            if content is None:  # the writer may have renamed it by now
+                locks.refresh_folder(folder / FOLDER)
+                content = _read_file(folder, name)
+        if content is not None:
+            found[name] = content
     return found
+
+
+def _read_file(folder: Path, name: str) -> bytes | None:
+    try:
+        # A site's agent reads what scripts may have written, so it must not wait for a pipe.
+        descriptor = os.open(folder / FOLDER / name, os.O_RDONLY | os.O_NONBLOCK)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    with open(descriptor, "rb") as file, parse_errors(folder, name):
+        status = os.fstat(descriptor)
+        if not stat.S_ISREG(status.st_mode) or status.st_size > SIZE_LIMIT:
+            raise ValueError(f"it is not a regular file of at most {SIZE_LIMIT} bytes")
+        return file.read(status.st_size)
+
+
+def _name_successor(name: str) -> str:
+    return f".{name}.new"
+
+
+def _read_successor(folder: Path, name: str) -> bytes | None:
+    """The complete document that was about to replace a missing file, if there is one.
+
+    SMB may delete a file before it renames the successor, and that must not empty the ledger.
+    """
+    if not mounts.find_mount(folder).is_smb:
+        return None
+    locks.refresh_folder(folder / FOLDER)
+    content = _read_file(folder, _name_successor(name))
+    return content if content and content.endswith(b"\n}\n") else None
+
+
+def _finish_renames(folder: Path) -> None:
+    """Give the successors in a locked ledger the names that their writer could not give them."""
+    with _open_folder(folder) as place:
+        listed = os.listdir(place)
+        for name in set(FILES) - set(listed):
+            if _name_successor(name) in listed and _read_successor(folder, name):
+                atomic.rename_over(_name_successor(name), name, place)
 
 
 def parse_entries(
@@ -166,7 +204,17 @@ def locked(folder: Path) -> Iterator[None]:
             _make_group_writable(lock)
             locks.take_lock(lock, one / FOLDER / "lock")
         _warn_of_local_locks(site)
+        stack.callback(_outwait_cached_misses, folder, locks.refresh_folder(folder / FOLDER))
+        _finish_renames(folder)
         yield
+
+
+def _outwait_cached_misses(folder: Path, known: list[str]) -> None:
+    """Keep the lock until every SMB client can see the files that are not among the `known` ones,
+    because versions before 0.7.0 do not refresh their view after they have taken it."""
+    created = set(locks.refresh_folder(folder / FOLDER)) - set(known)
+    if created and mounts.find_mount(folder).is_smb:
+        time.sleep(_SMB_MISS_SECONDS)
 
 
 @functools.lru_cache(maxsize=64)
@@ -202,11 +250,11 @@ def write_beside(folder: Path, name: str, content: bytes) -> None:
 
 
 def _replace(place: int, name: str, content: bytes) -> None:
-    new = f".{name}.new"
+    new = _name_successor(name)
     with contextlib.suppress(FileNotFoundError):
         os.unlink(new, dir_fd=place)
     _create(place, new, content)
-    os.replace(new, name, src_dir_fd=place, dst_dir_fd=place)
+    atomic.rename_over(new, name, place)
 
 
 @contextlib.contextmanager
