@@ -9,6 +9,8 @@ import pytest
 from fedoperator.tracking import run_data, tensorboard
 from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 from fedoperator.tracking.tensorboard import FILE, TensorBoardTracker
+from fedtrain.common import locks
+from tests.support.share_imitation import mount_as
 from tests.support.tracking.event_files import read
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -93,12 +95,16 @@ def test_a_writer_that_was_killed_before_its_first_step_starts_over(tmp_path: Pa
         board.abandon(RUN)
 
 
-def test_two_trackers_do_not_write_the_same_file(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["ext4", "cifs"])
+def test_two_trackers_do_not_write_the_same_file(tmp_path: Path, monkeypatch, kind: str) -> None:
+    mount_as(monkeypatch, tmp_path, kind)
     first, second = (
         TensorBoardTracker(tmp_path, per_namespace=False),
         TensorBoardTracker(tmp_path, per_namespace=False),
     )
     first.begin(RUN)
+    with locks.hold_lock(next(tmp_path.rglob(FILE)), waits=False) as is_free:
+        assert is_free == (kind == "cifs")  # where a lock would keep TensorBoard from reading
     with pytest.raises(TrackerUnavailable, match="another tracker writes to"):
         second.begin(RUN)
     first.abandon(RUN)

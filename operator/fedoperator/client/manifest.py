@@ -2,7 +2,6 @@
 
 import contextlib
 import copy
-import fcntl
 import os
 import pathlib
 import sys
@@ -20,6 +19,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
 from fedoperator.common.formatting import join_first
 from fedoperator.verdicts import direction
+from fedtrain.common import locks
 
 SIZE_LIMIT = 4 * 2**20
 """Largest manifest in bytes. Kubernetes stores 1.5 MiB of a training, and a file adds sites."""
@@ -139,8 +139,8 @@ def edit(path: pathlib.Path) -> Iterator[Manifest]:
     path = path.resolve()
     lock = os.open(path.parent, os.O_RDONLY)
     try:
-        with contextlib.suppress(OSError):  # some network file systems have no such locks
-            fcntl.flock(lock, fcntl.LOCK_EX)
+        with contextlib.suppress(OSError):  # a share locks a folder within a node, or not at all
+            locks.take_lock(lock, path.parent)
         text = read_text(str(path))
         documents = yaml_text.read(text)
         found = _collect(_select_resources(documents))

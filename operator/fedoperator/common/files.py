@@ -7,6 +7,8 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
+from fedtrain.common import atomic
+
 
 def write_atomic(
     path: Path, text: str, *, durable: bool = False, mode: int = 0o666, concurrent: bool = False
@@ -27,7 +29,7 @@ def write_atomic(
         if durable:
             file.flush()
             os.fsync(fd)
-    temporary.replace(path)
+    atomic.rename_over(temporary, path)
     if durable:
         sync_directory(path.parent)
 

@@ -18,8 +18,6 @@ what the sites are told about the training, and `confirmations.json` what they h
 """
 
 import contextlib
-import errno
-import fcntl
 import os
 import shutil
 import time
@@ -41,6 +39,7 @@ from fedoperator.common import fast_yaml
 from fedoperator.common.errors import UnusableFileError, UsageError
 from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
+from fedtrain.common import locks
 
 _START_OVER = "use another --out"
 
@@ -100,16 +99,11 @@ class RunDir:
         try:
             for folder in (self.exchange, self.children, self.logs, self.rounds):
                 folder.mkdir(parents=True, exist_ok=True)
-            lock = os.open(self.root / ".lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            lock = os.open(self.root / ".lock", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise UsageError(f"--out {self.root}: {error.strerror}: {error.filename}") from error
         try:
-            _lock(lock)
-        except OSError as error:
-            os.close(lock)
-            message = f"another `{command}` is using {self.root}; wait for it to finish or stop it"
-            raise UsageError(message) from error
-        try:
+            _lock(lock, self.root, command)
             yield
         finally:
             os.close(lock)
@@ -122,12 +116,11 @@ class RunDir:
         except OSError:
             return False
         try:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except OSError as error:
-            return error.errno == errno.EWOULDBLOCK
+            return not locks.take_lock(lock, self.root / ".lock", shared=True, waits=False)
+        except OSError:
+            return False
         finally:
             os.close(lock)
-        return False
 
     def read_training(self) -> Training | None:
         """The training in DIR, or None if DIR is new. Raises UnusableFileError."""
@@ -210,10 +203,14 @@ class RunDir:
             raise UnusableFileError(cause, _START_OVER, detail=str(error)) from error
 
 
-def _lock(file: int) -> None:
-    """Lock or raise OSError. Tries twice, because `RunDir.is_locked` takes the lock briefly."""
+def _lock(file: int, root: Path, command: str) -> None:
+    """Lock or raise UsageError. Tries twice, because `RunDir.is_locked` takes the lock briefly."""
     try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+        if locks.take_lock(file, root / ".lock", waits=False):
+            return
         time.sleep(0.2)
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if locks.take_lock(file, root / ".lock", waits=False):
+            return
+    except OSError as error:
+        raise UsageError(f"--out {root}: {error.strerror}") from error
+    raise UsageError(f"another `{command}` is using {root}; wait for it to finish or stop it")

@@ -4,7 +4,6 @@ This uses TensorBoard's record writer, not torch, and drops a partial event left
 """
 
 import contextlib
-import fcntl
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,7 +12,7 @@ from typing import Any, BinaryIO
 
 from fedoperator.tracking.run_data import Step, TrackedRun
 from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
-from fedtrain.common import installation
+from fedtrain.common import installation, locks, mounts
 
 FILE = "events.out.tfevents.0000000000.fedtrain"
 """TensorBoard recognises event files by the part `tfevents` of their name."""
@@ -30,6 +29,7 @@ class _OpenFile:
 
     file: BinaryIO
     steps: int
+    resources: contextlib.ExitStack
 
 
 class TensorBoardTracker:
@@ -45,8 +45,8 @@ class TensorBoardTracker:
         self._files: dict[str, _OpenFile] = {}
 
     def begin(self, run: TrackedRun) -> int:
-        with self._writing(run):
-            opened = self._files.pop(run.uid, None) or self._open(self._folder(run))
+        with self._writing(run), contextlib.ExitStack() as resources:
+            opened = self._files.pop(run.uid, None) or self._open(self._folder(run), resources)
             self._files[run.uid] = opened  # keep the dictionary sorted by the files' last use
             while len(self._files) > MAX_OPEN_FILES:
                 self._close(next(iter(self._files)))
@@ -77,34 +77,35 @@ class TensorBoardTracker:
         parent = self._logdir / run.namespace if self._per_namespace else self._logdir
         return parent / f"{run.name}-{run.uid[:8]}"
 
-    def _open(self, folder: Path) -> _OpenFile:
+    def _open(self, folder: Path, resources: contextlib.ExitStack) -> _OpenFile:
+        """Open and lock the event file. If that succeeds, the result takes over `resources`."""
         from google.protobuf.message import DecodeError
         from tensorboard.compat.proto import event_pb2
 
         folder.mkdir(parents=True, exist_ok=True)
-        file = (folder / FILE).open("a+b")
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            file.close()
-            raise TrackerUnavailable(f"another tracker writes to {folder}") from error
+        file = resources.enter_context((folder / FILE).open("a+b"))
+        if mounts.find_mount(folder).is_smb:  # TensorBoard could not read a locked file there
+            is_mine = resources.enter_context(locks.hold_lock(folder / ".lock", waits=False))
+        else:
+            is_mine = locks.take_lock(file.fileno(), folder / FILE, waits=False)
+        if not is_mine:
+            raise TrackerUnavailable(f"another tracker writes to {folder}")
         end, last = _last_complete_record(file)
         file.truncate(end)
         if last is None:
             _append(file, event_pb2.Event(file_version=VERSION))
-            return _OpenFile(file, 0)
+            return _OpenFile(file, 0, resources.pop_all())
         try:
             event = event_pb2.Event.FromString(last)
         except DecodeError as error:
-            file.close()
             remedy = "move it aside, and all rounds that still have a FederatedRound are rewritten"
             raise TrackerRejected(f"{folder / FILE} is damaged; {remedy}") from error
-        return _OpenFile(file, 0 if event.file_version else event.step + 1)
+        return _OpenFile(file, 0 if event.file_version else event.step + 1, resources.pop_all())
 
     def _close(self, uid: str) -> None:
         opened = self._files.pop(uid, None)
         if opened is not None:
-            opened.file.close()
+            opened.resources.close()
 
     @contextlib.contextmanager
     def _writing(self, run: TrackedRun) -> Iterator[None]:

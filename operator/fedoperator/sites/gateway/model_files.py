@@ -18,6 +18,7 @@ from aiohttp import web
 from fedoperator.protocol.chunks import is_model_file
 from fedoperator.protocol.offers import input_path
 from fedtrain import contract
+from fedtrain.common import locks
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,
@@ -82,6 +83,7 @@ def may_reappear(task: ParticipantTask, exchange: Path) -> bool:
 
 def _read_update_set(folder: Path) -> ModelFiles:
     """The set of updates in `folder`, as a key holder reads it: without the sum of the updates."""
+    locks.refresh_folder(folder)
     sizes = {name: (folder / name).stat().st_size for name in (SCHEMA_FILE, SET_FILE)}
     return ModelFiles(folder, sizes, b"", (folder / SUM_FILE).stat().st_size)
 
@@ -94,6 +96,7 @@ def find_global_model(folder: Path) -> ModelFiles:
 
 def read_global_model(folder: Path, *, is_final: bool) -> ModelFiles:
     """The global model in `folder`. A final model never comes with the strategy's state."""
+    locks.refresh_folder(folder)
     manifest = json.loads((folder / MANIFEST_FILE).read_text())
     trimmed = {name: manifest[name] for name in _PUBLIC_MANIFEST_FIELDS if name in manifest}
     trimmed |= {"accepted": [], "rejected": []}

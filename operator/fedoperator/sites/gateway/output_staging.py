@@ -20,6 +20,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.sites.gateway import upload_validation
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error
 from fedtrain import contract
+from fedtrain.common import locks
 
 MAX_FILES = 40
 """Maximum number of files in an output."""
@@ -37,6 +38,7 @@ class StagedOutput:
 
     def read_published_receipt(self) -> str | None:
         """The receipt of the published output, or None if no output is published yet."""
+        locks.refresh_folder(self._destination)
         try:
             return (self._destination / self.offer.receipt_name).read_text()
         except FileNotFoundError:

@@ -7,7 +7,6 @@ turns/             a ticket for each membership that waits for its turn
 """
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import secrets
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
+from fedtrain.common import locks
 
 HOME_ENV = "FEDTRAIN_HOME"
 _ID_FILE, _MEMBERSHIP_FILE, _FOLDERS = "account", "membership", "folders"
@@ -67,8 +67,7 @@ def create_membership(name: str, url: str) -> Path:
 @contextlib.contextmanager
 def lock(home: Path) -> Iterator[None]:
     """Keep the account's other agents from starting, and from beginning a private task."""
-    with (home / ".lock").open("a") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
+    with locks.hold_lock(home / ".lock"):
         yield
 
 

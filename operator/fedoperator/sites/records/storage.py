@@ -18,6 +18,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import nofollow
 from fedtrain import contract
 from fedtrain.contract import Role
+from fedtrain.files import publication
 
 CLAIM = "fedtrain-site"
 """On a cluster, the claim that holds the agent's folder."""
@@ -180,6 +181,14 @@ def make_folders(folder: RunDir, offer: Offer) -> None:
     root = training_folder(folder, offer)
     for path in (root / "global" / "0", root / "updates" / offer.task.participant):
         nofollow.make_folder(folder.exchange, path)
+
+
+def admit_kubelet(folder: RunDir, sub_path: str) -> None:
+    """Let a kubelet whose root is squashed pass the folders above a pod's mount, in which no pod
+    can write. The agent's umask keeps all that is in them closed. Raises OSError."""
+    for above in reversed(Path(sub_path).parents[:-1]):
+        nofollow.make_folder(folder.root, folder.root / above)
+        publication.let_others_pass(folder.root / above)
 
 
 def progress_path(folder: RunDir, offer: Offer, *, for_owner: bool) -> Path:

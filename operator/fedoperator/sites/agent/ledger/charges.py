@@ -35,6 +35,8 @@ def read_files(root: Path, folder: Path) -> dict[str, bytes]:
 
     Raises LedgerError for a file that no library has written, and OSError.
     """
+    for one in (folder, folder / ledger.FOLDER):
+        nofollow.list_folder(root, one)  # so that SMB shows what a task on another node has written
     found = {}
     for name in ledger.FILES:
         try:

@@ -9,6 +9,7 @@ from pathlib import Path
 from fedoperator.api.base import StatusModel
 from fedoperator.common.files import write_atomic
 from fedoperator.sites.records.ledger.location import COPIES_FOLDER, Location
+from fedtrain.common import locks
 from fedtrain.contract import Product, Role
 from fedtrain.privacy import ledger
 
@@ -93,7 +94,10 @@ def read(root: Path, offer_id: str) -> TaskRecord | None:
 
 
 def read_all(root: Path) -> list[TaskRecord]:
-    folders = (path for path in sorted((root / COPIES_FOLDER).glob("*/")) if not path.is_symlink())
+    locks.refresh_folder(root / COPIES_FOLDER)  # another membership may run on another machine
+    folders = [path for path in sorted((root / COPIES_FOLDER).glob("*/")) if not path.is_symlink()]
+    for path in folders:
+        locks.refresh_folder(path)
     return [record for path in folders if (record := read(root, path.name)) is not None]
 
 

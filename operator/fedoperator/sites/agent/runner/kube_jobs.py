@@ -25,6 +25,7 @@ from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.runner.base import Host, Runner, is_misplaced
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence, build_pod_workload
+from fedoperator.sites.records import storage
 from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent, is_expired, parse_consent
 from fedtrain.contract import HUB_ENV, SITE_HUB_ENV
@@ -88,6 +89,9 @@ class JobRunner(Runner):
         job["metadata"]["annotations"][labels.OFFER_ANNOTATION] = json.dumps(offer.to_document())
         for labeled in (job, job["spec"]["template"]):
             labeled["metadata"]["labels"][labels.SITE_LABEL] = self._site
+        self._submit(job, owner)
+
+    def _submit(self, job: Object, owner: str) -> None:
         self._namespace.call(self._volumes.place(job))
         create = self._namespace.cluster.create(job, owner)
         self._namespace.call(create, is_write=True)
@@ -168,6 +172,12 @@ class JobHost(JobRunner, Host):
 
     def launch(self, offer: Offer, consent: Consent, residence: Residence) -> None:
         self.create_job(offer, consent, residence)
+
+    def _submit(self, job: Object, owner: str) -> None:
+        for mount in job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]:
+            if mount["name"] == "exchange":
+                storage.admit_kubelet(self._folder, mount["subPath"])
+        super()._submit(job, owner)
 
     def record(self, outcome: WorkloadStatus) -> None:
         (self._folder.children / outcome.name).mkdir(exist_ok=True)

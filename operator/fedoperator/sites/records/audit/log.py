@@ -6,7 +6,6 @@ removed or changed last line leaves a break in the chain that later entries do n
 """
 
 import contextlib
-import fcntl
 import hashlib
 import itertools
 import json
@@ -22,6 +21,7 @@ from typing import Any, BinaryIO
 import pydantic_core
 
 from fedoperator.common import files
+from fedtrain.common import locks
 
 FOLDER = "audit"
 LOG_FILE = "log.jsonl"
@@ -70,7 +70,7 @@ def append(root: Path, event: str, fields: Mapping[str, object]) -> Mark:
     folder.mkdir(exist_ok=True)
     flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     with open(os.open(folder / LOG_FILE, flags, 0o660), "r+b", buffering=0) as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
+        locks.take_lock(file.fileno(), folder / LOG_FILE)
         size = file.seek(0, os.SEEK_END)
         if size == 0:
             files.sync_directory(folder)
@@ -95,8 +95,13 @@ def append(root: Path, event: str, fields: Mapping[str, object]) -> Mark:
 def read_lines(root: Path) -> Iterator[bytes]:
     """The lines of the log, without their line breaks; none if it is missing. Raises OSError."""
     with contextlib.suppress(FileNotFoundError), _open(root) as file:
-        for line in file:
-            yield line.removesuffix(b"\n")
+        start, rest = 0, b""
+        while block := _read_block(file, start, _BLOCK_SIZE + len(rest)):
+            *lines, rest = (rest + block).split(b"\n")
+            yield from lines
+            start += len(block)
+        if rest:
+            yield rest
 
 
 def read_entries(root: Path) -> Iterator[Entry]:
@@ -157,6 +162,17 @@ def _open(root: Path) -> BinaryIO:
     return files.open_regular(root / FOLDER / LOG_FILE)
 
 
+def _read_block(file: BinaryIO, start: int, size: int) -> bytes:
+    try:
+        return os.pread(file.fileno(), size, start)
+    except PermissionError:
+        if file.writable():  # this is `append`, which would wait for itself
+            raise
+        # SMB refuses to read while another process has the lock, so wait for that one.
+        with locks.hold_lock(Path(file.name), shared=True):
+            return os.pread(file.fileno(), size, start)
+
+
 def _encode(previous: Mark, event: str, fields: Mapping[str, object]) -> bytes:
     """A line of printable ASCII, so that even `cat` shows untrusted text safely."""
     time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -202,7 +218,7 @@ def _split_backwards(file: BinaryIO) -> Iterator[bytes]:
     end, rest = file.seek(0, os.SEEK_END), b""
     while end:
         start = max(0, end - _BLOCK_SIZE)
-        rest, *lines = (os.pread(file.fileno(), end - start, start) + rest).split(b"\n")
+        rest, *lines = (_read_block(file, start, end - start) + rest).split(b"\n")
         yield from reversed(lines)
         end = start
     yield rest

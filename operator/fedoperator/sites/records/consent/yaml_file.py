@@ -1,6 +1,5 @@
 """Reads and writes the YAML file of a consent, which the data owner may edit at any time."""
 
-import fcntl
 import os
 import shlex
 from dataclasses import dataclass, replace
@@ -12,6 +11,7 @@ from fedoperator.common.errors import UnreadableError, UsageError
 from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites.records.consent.coverage import Consent, parse_consent
+from fedtrain.common import locks
 
 SIZE_LIMIT = 2**22
 """Size limit of a consent file in bytes. It repeats the offer, which has a few hundred KiB."""
@@ -86,8 +86,7 @@ def update(
     UsageError if the file is invalid, and OSError."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     # Lock the folder, because the agent and `fedtrain consent` change the same files.
-    with (path.parent / ".lock").open("a") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locks.hold_lock(path.parent / ".lock"):
         found = load(path)
         if found.errors:
             raise UsageError("\n".join(found.errors))
