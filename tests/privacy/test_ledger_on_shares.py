@@ -1,6 +1,7 @@
 """A limit holds although a node's view of a share may be out of date."""
 
 import errno
+import fcntl
 import math
 import time
 from dataclasses import replace
