@@ -8,7 +8,6 @@ import re
 import shlex
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from pathlib import PurePosixPath
 
 from fedoperator.resources import pod_events, quotas
 from fedoperator.resources.labels import INDEX_ANNOTATION
@@ -150,7 +149,8 @@ def _add_sub_path_remedy(message: str, pod: View) -> str:
     for container in pod["spec"]["containers"]:
         for mount in container.get("volumeMounts") or ():
             if mount["name"] == failed[1]:
-                above.update(map(str, PurePosixPath(mount.get("subPath") or "").parents[:-1]))
+                parts = (mount.get("subPath") or "").rstrip("/").split("/")
+                above.update("/".join(parts[:depth]) for depth in range(1, len(parts)))
     command = "chmod o+rx ."
     if above:
         command += f" && chmod o+x {shlex.join(sorted(above))}"
