@@ -1,18 +1,24 @@
 """A site's folder works on NFS and SMB."""
 
+import asyncio
 import errno
 import os
 import stat
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.chart_settings import ChartSettings
+from fedoperator.sites.agent.runner.kube_jobs import JobHost
 from fedoperator.sites.records import nofollow, storage
 from fedoperator.sites.records.audit import log
 from fedtrain.common import atomic
 from tests.support.share_imitation import keep_target_open, restrict_locks
+from tests.support.sites.offers import a_consent, an_offer
 
 
 def test_a_running_agent_is_not_taken_for_dead(tmp_path, monkeypatch):
@@ -58,3 +64,28 @@ def test_a_file_that_is_being_read_is_replaced_and_not_lost(tmp_path, monkeypatc
     keep_target_open(monkeypatch, "record", times=2)
     write(tmp_path / "record", "new")
     assert (tmp_path / "record").read_text() == "new"
+
+
+def test_the_agent_opens_the_way_to_each_mount_of_a_job(tmp_path):
+    folder, consent, made = RunDir(tmp_path), a_consent(), []
+    for path in (folder.children, folder.exchange):
+        path.mkdir(mode=0o770)
+
+    async def create(job, _):
+        made.append(job)
+
+    async def get_object(*_):
+        return None
+
+    namespace = SimpleNamespace(
+        name="site",
+        consents={consent.name: {"metadata": {"uid": "1"}}},
+        cluster=SimpleNamespace(create=create, get_object=get_object),
+        call=lambda request, **_: asyncio.run(request),
+    )
+    JobHost(namespace, "north", ChartSettings(), folder).start(an_offer(), consent)
+    mounts = made[0]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+    paths = [Path(one["subPath"]) for one in mounts if one["name"] == "exchange"]
+    assert paths
+    for path in paths:
+        assert all((tmp_path / one).stat().st_mode & stat.S_IXOTH for one in path.parents[:-1])
