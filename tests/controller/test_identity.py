@@ -108,6 +108,17 @@ async def test_a_manifest_from_git_or_another_namespace_starts(harness, annotati
     assert (len(await harness.jobs()), is_recorded(await harness.training())) == (1, True)
 
 
+@pytest.mark.parametrize(("earlier", "reason"), [(NAME, "Restored"), ("another-name", "")])
+async def test_a_restore_into_another_namespace_is_known_by_its_label(harness, earlier, reason):
+    document = a_training(rounds=1)
+    document["metadata"]["annotations"] = {ANNOTATION: f"production/{earlier}/1a2b3c4d"}
+    document["metadata"]["labels"] = {"velero.io/restore-name": "drill"}
+    await harness.apply(document)
+    await harness.settle()
+    assert (await harness.status()).get("reason") == reason
+    assert bool(await harness.jobs()) == (not reason)
+
+
 async def test_a_rerun_with_kubectl_starts_with_a_warning(harness, kubectl):
     await harness.apply(a_training(rounds=1))
     await train(harness)

@@ -14,11 +14,13 @@ from fedtrain import contract
 
 ANNOTATION = "fedtrain.dev/identity"
 RESTORED = "Restored"
+RESTORE_LABEL = "velero.io/restore-name"
+"""Velero puts this label on all that it restores."""
 
 
 class Origin(enum.Enum):
     RECORDED = "the annotation names this training"
-    NEW = "it is missing, or was copied from a training with another name"
+    NEW = "it is missing, or was copied from a training with another name or namespace"
     RERUN = "it names another UID, and kubectl wrote it"
     RESTORED = "it names another UID, and something else wrote it"
 
@@ -31,8 +33,13 @@ def read(training: View) -> str:
 def find_origin(training: View) -> Origin:
     meta = training["metadata"]
     place, _, uid = read(training).rpartition("/")
-    if place != f"{meta['namespace']}/{meta['name']}":
+    namespace, _, name = place.partition("/")
+    if name != meta["name"]:
         return Origin.NEW
+    if namespace != meta["namespace"]:
+        # Programs also copy trainings between namespaces, and expect them to start.
+        has_label = RESTORE_LABEL in (meta.get("labels") or {})
+        return Origin.RESTORED if has_label and not _is_written_by_kubectl(meta) else Origin.NEW
     if uid == meta["uid"]:
         return Origin.RECORDED
     return Origin.RERUN if _is_written_by_kubectl(meta) else Origin.RESTORED
