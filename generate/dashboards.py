@@ -81,7 +81,7 @@ def _page(
     uid: str, title: str, rows: Mapping[str, tuple[panels.Panel, ...]]
 ) -> dashboard.Dashboard:
     page = dashboard.Dashboard(title).uid(f"fedtrain-{uid}").tags(["fedtrain"])
-    page.refresh("10s").time("now-1h", "now").tooltip(DashboardCursorSync.CROSSHAIR)
+    page.refresh("10s").time("now-6h", "now").tooltip(DashboardCursorSync.CROSSHAIR)
     source = dashboard.DatasourceVariable("datasource").label("Data source").type("prometheus")
     page.with_variable(source)
     page.link(
@@ -158,8 +158,8 @@ def _format_stat(made: stat.Panel, panel: panels.Panel) -> None:
     made.color_mode(
         kinds.BigValueColorMode.BACKGROUND if is_colored else kinds.BigValueColorMode.NONE
     )
-    if panel.named:
-        made.text_mode(kinds.BigValueTextMode.NAME)
+    if panel.text:
+        made.text_mode(kinds.BigValueTextMode(panel.text))
     if panel.label:
         # Unlike a series' name, the value of a field has colors, and a text for when it is missing.
         made.reduce_options(

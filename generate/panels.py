@@ -40,7 +40,7 @@ class Panel:
             label `round`. In a table, a legend is the heading of the query's value, or empty to
             show only its labels.
         below: whether the axis may begin below zero.
-        named: whether a stat shows its legends instead of its values.
+        text: `name` if a stat shows its legends instead of its values, or `value_and_name`.
         label: the label whose value a stat shows instead of a number.
         colors: a stat's color from each of these values on; it is green below the first.
         right: legends of the series that use the axis on the right.
@@ -57,7 +57,7 @@ class Panel:
     height: int = 8
     stacked: bool = False
     below: bool = False
-    named: bool = False
+    text: str = ""
     label: str = ""
     colors: tuple[tuple[float, str], ...] = ()
     right: tuple[str, ...] = ()
@@ -205,12 +205,16 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             width=4,
             height=4,
         ),
-        word(
+        Panel(
             "Main metric",
-            "The metric that the panels below are about.",
-            best("training_main_metric", "metric"),
-            "metric",
-            NO_SCORES,
+            "The latest score in the metric that the panels below are about.",
+            {of_main_metric(best("global_metric", "metric")): "{{metric}}"},
+            kind="stat",
+            width=4,
+            height=4,
+            below=True,
+            text="value_and_name",
+            empty=NO_SCORES,
         ),
         number(
             "Round ends in",
@@ -273,7 +277,7 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             {or_none(MISSING, EACH, "Nobody"): "{{participant}} {{reason}}"},
             kind="stat",
             height=6,
-            named=True,
+            text="name",
             colors=((1, "orange"),),
         ),
         Panel(

@@ -69,7 +69,7 @@ data:
      ],
      "timezone": "browser",
      "time": {
-      "from": "now-1h",
+      "from": "now-6h",
       "to": "now"
      },
      "fiscalYearStartMonth": 0,
@@ -1612,7 +1612,7 @@ data:
      ],
      "timezone": "browser",
      "time": {
-      "from": "now-1h",
+      "from": "now-6h",
       "to": "now"
      },
      "fiscalYearStartMonth": 0,
@@ -1824,18 +1824,14 @@ data:
         "colorMode": "none",
         "justifyMode": "auto",
         "reduceOptions": {
-         "calcs": [
-          "lastNotNull"
-         ],
-         "fields": "/^metric$/"
+         "calcs": []
         },
-        "textMode": "auto",
+        "textMode": "value_and_name",
         "orientation": "auto"
        },
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "min": 0,
          "noValue": "Nothing was evaluated, or a privacy budget keeps the scores at the participants."
         },
         "overrides": []
@@ -1843,16 +1839,15 @@ data:
        "id": 5,
        "targets": [
         {
-         "expr": "max by (metric) (fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"})",
+         "expr": "max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
          "refId": "A",
          "instant": true,
          "range": false,
-         "format": "table",
          "legendFormat": "{{metric}}"
         }
        ],
        "title": "Main metric",
-       "description": "The metric that the panels below are about.",
+       "description": "The latest score in the metric that the panels below are about.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
