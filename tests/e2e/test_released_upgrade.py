@@ -178,7 +178,7 @@ def test_trainings_continue_in_their_pods_and_with_their_consent(released):
             assert attempts == [("Accepted", 1)] * 2, status
             assert status["aggregation"]["attempt"] == 1, status
         assert list_digests(name) == list_digests("still")
-    assert "output" not in record_of("plain", 0)["status"], "a started training is not checked"
+    assert record_of("plain", 0)["status"]["output"]["reason"] == contract.OUTPUT_CHECKED
     shell.run("env", "-C", find_folder("models") / "plain", "sha256sum", "--check", "SHA256SUMS")
 
     start("pinned", released.trainer, a_script(), rounds=1, output={"claimName": "models"})

@@ -20,7 +20,7 @@ from tests.support.releases import LATEST, unpack_release
 
 pytestmark = [pytest.mark.release, pytest.mark.processes]
 
-BEFORE, ITS_READING = LATEST, 3
+BEFORE, ITS_READING = LATEST, 4
 WORDS = {
     "sft": ("--lora", "--max-new-tokens=3"),
     "classifier": (),
