@@ -3,12 +3,14 @@
 import errno
 import fcntl
 import math
+import os
 import time
 from dataclasses import replace
 
 import pytest
 
-from fedtrain.privacy import ledger
+from fedoperator.sites.agent.ledger import charges
+from fedtrain.privacy import ledger, ledger_files
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.share_imitation import hide_names, keep_target_open, mount_as, restrict_locks
 
@@ -105,3 +107,25 @@ def test_a_half_written_first_ledger_does_not_count(tmp_path, monkeypatch):
     (tmp_path / "privacy").mkdir()
     (tmp_path / "privacy/.ledger.json.new").write_text('{\n "version": 1,\n')
     assert len(ledger.record(tmp_path, LINE).lines) == 1
+
+
+def test_a_sites_agent_counts_the_successor_too(tmp_path, monkeypatch):
+    mount_as(monkeypatch, tmp_path, "cifs")
+    ledger.record(tmp_path, LINE)
+    (tmp_path / "privacy/ledger.json").rename(tmp_path / "privacy/.ledger.json.new")
+    assert len(charges.parse(tmp_path, charges.read_files(tmp_path, tmp_path)).lines) == 1
+
+
+def test_a_writer_keeps_the_successor_while_the_deleted_ledger_is_listed(tmp_path, monkeypatch):
+    def fill_disk(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    mount_as(monkeypatch, tmp_path, "cifs")
+    ledger.record(tmp_path, LINE)
+    (tmp_path / "privacy/ledger.json").rename(tmp_path / "privacy/.ledger.json.new")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "listdir", lambda path, real=os.listdir: [*real(path), "ledger.json"])
+        patch.setattr(ledger_files, "_create", fill_disk)
+        with pytest.raises(OSError, match="No space"), ledger_files.locked(tmp_path):
+            ledger_files.write_document(tmp_path, ledger.LEDGER_FILE, {})
+    assert len(ledger.read(tmp_path).lines) == 1

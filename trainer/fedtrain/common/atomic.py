@@ -46,6 +46,9 @@ def rename_over(source: Path | str, target: Path | str, folder: int | None = Non
             os.replace(source, target, src_dir_fd=folder, dst_dir_fd=folder)
             return
         except PermissionError as error:
-            if error.errno != errno.EACCES or not tries_left:
+            if error.errno != errno.EACCES:
                 raise
+            if not tries_left:
+                message = f"{error.strerror}; on SMB, close the program that has this file open"
+                raise PermissionError(error.errno, message, str(target)) from error
         time.sleep(_RENAME_PAUSE_SECONDS)

@@ -50,6 +50,8 @@ _SMB_MISS_SECONDS = 1.1
 """Linux's SMB client remembers a missing name for one second."""
 
 T = TypeVar("T")
+FileReader = Callable[[Path, str], bytes | None]
+"""Takes a ledger's folder and the name of one of its files, and returns None if that is missing."""
 
 
 class LedgerError(ValueError):
@@ -107,21 +109,6 @@ def copy_site(source: Path, target: Path, own: str = "") -> None:
     publication.sync_folder(target.parent)
 
 
-def read_files(folder: Path) -> dict[str, bytes]:
-    """The contents of the ledger's files that exist, by name."""
-    listed, found = locks.refresh_folder(folder / FOLDER), {}
-    for name in FILES:
-        content = _read_file(folder, name)
-        if content is None and (name in listed or _name_successor(name) in listed):
-            content = _read_successor(folder, name)
-            if content is None:  # the writer may have renamed it by now
-                locks.refresh_folder(folder / FOLDER)
-                content = _read_file(folder, name)
-        if content is not None:
-            found[name] = content
-    return found
-
-
 def _read_file(folder: Path, name: str) -> bytes | None:
     try:
         # A site's agent reads what scripts may have written, so it must not wait for a pipe.
@@ -135,11 +122,26 @@ def _read_file(folder: Path, name: str) -> bytes | None:
         return file.read(status.st_size)
 
 
+def read_files(folder: Path, read: FileReader = _read_file) -> dict[str, bytes]:
+    """The contents of the ledger's files that exist, by name."""
+    listed, found = locks.refresh_folder(folder / FOLDER), {}
+    for name in FILES:
+        content = read(folder, name)
+        if content is None and (name in listed or _name_successor(name) in listed):
+            content = _read_successor(folder, name, read)
+            if content is None:  # the writer may have renamed it by now
+                locks.refresh_folder(folder / FOLDER)
+                content = read(folder, name)
+        if content is not None:
+            found[name] = content
+    return found
+
+
 def _name_successor(name: str) -> str:
     return f".{name}.new"
 
 
-def _read_successor(folder: Path, name: str) -> bytes | None:
+def _read_successor(folder: Path, name: str, read: FileReader) -> bytes | None:
     """The complete document that was about to replace a missing file, if there is one.
 
     SMB may delete a file before it renames the successor, and that must not empty the ledger.
@@ -147,7 +149,7 @@ def _read_successor(folder: Path, name: str) -> bytes | None:
     if not mounts.find_mount(folder).is_smb:
         return None
     locks.refresh_folder(folder / FOLDER)
-    content = _read_file(folder, _name_successor(name))
+    content = read(folder, _name_successor(name))
     return content if content and content.endswith(b"\n}\n") else None
 
 
@@ -155,8 +157,11 @@ def _finish_renames(folder: Path) -> None:
     """Give the successors in a locked ledger the names that their writer could not give them."""
     with _open_folder(folder) as place:
         listed = os.listdir(place)
-        for name in set(FILES) - set(listed):
-            if _name_successor(name) in listed and _read_successor(folder, name):
+        for name in FILES:
+            if _name_successor(name) not in listed:
+                continue
+            # SMB lists a deleted file for as long as somebody has it open, so try to read it.
+            if _read_successor(folder, name, _read_file) and _read_file(folder, name) is None:
                 atomic.rename_over(_name_successor(name), name, place)
 
 

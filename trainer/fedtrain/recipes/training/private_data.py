@@ -117,7 +117,7 @@ def publish_files(split: Split) -> None:
         note = Path(folder) / TRAINED_FILES_NOTE
         make_folder(note.parent)
         with atomic.stage_file(note, split.files.to_json(), fsync=True) as staged:
-            staged.replace(note)
+            atomic.rename_over(staged, note)
         sync_folder(note.parent)
 
 

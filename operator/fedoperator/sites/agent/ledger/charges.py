@@ -1,5 +1,6 @@
 """Takes over charges from a ledger that scripts can write, and nothing that would allow more."""
 
+import functools
 from collections.abc import Container, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -35,18 +36,16 @@ def read_files(root: Path, folder: Path) -> dict[str, bytes]:
 
     Raises LedgerError for a file that no library has written, and OSError.
     """
-    for one in (folder, folder / ledger.FOLDER):
-        nofollow.list_folder(root, one)  # so that SMB shows what a task on another node has written
-    found = {}
-    for name in ledger.FILES:
-        try:
-            text = nofollow.read_text(root, folder / ledger.FOLDER / name, ledger.SIZE_LIMIT)
-        except FileNotFoundError:
-            continue
-        except (nofollow.NotRegular, PermissionError, ValueError) as error:
-            raise ledger.LedgerError(f"the ledger in {folder} is damaged: {error}") from error
-        found[name] = text.encode()
-    return found
+    return ledger_files.read_files(folder, functools.partial(_read_file, root))
+
+
+def _read_file(root: Path, folder: Path, name: str) -> bytes | None:
+    try:
+        return nofollow.read_text(root, folder / ledger.FOLDER / name, ledger.SIZE_LIMIT).encode()
+    except FileNotFoundError:
+        return None
+    except (nofollow.NotRegular, PermissionError, ValueError) as error:
+        raise ledger.LedgerError(f"the ledger in {folder} is damaged: {error}") from error
 
 
 def parse(folder: Path, files: Mapping[str, bytes]) -> Ledger:
