@@ -2,9 +2,11 @@
 
 One server exports a folder, and each node mounts it over FUSE, so each has caches of its own. Both
 read their stack of translators from a file, because glusterd would keep state all over the machine.
+Like Linux's NFS server, this one treats a client's root as `nobody`.
 """
 
 import collections.abc
+import pathlib
 
 from devcluster import settings, shell
 
@@ -35,10 +37,16 @@ print(json.dumps(answer))
 """
 
 
+def locate_export(current: settings.Settings) -> pathlib.Path:
+    """The server's own folder, in which root keeps its rights."""
+    return current.state / "brick"
+
+
 def configure(current: settings.Settings, nodes: collections.abc.Iterable[settings.Node]) -> None:
     """Write the files of the server and the clients, and each kubelet's volume driver."""
-    brick, address = current.state / "brick", current.place.node_address
+    brick, address = locate_export(current), current.place.node_address
     brick.mkdir(exist_ok=True)
+    brick.chmod(0o777)  # the provisioner is squashed too
     server = {
         "storage/posix": [f"directory {brick}"],
         "features/access-control": [],
@@ -50,6 +58,7 @@ def configure(current: settings.Settings, nodes: collections.abc.Iterable[settin
             f"transport.socket.listen-port {PORT}",
             "auth.addr.io-threads.allow *",
             "auth-path io-threads",
+            "root-squash on",
         ],
     }
     client = {

@@ -158,7 +158,10 @@ def withdraw(server: api.Server, current: settings.Settings, volume: api.Json) -
     if not is_over(volume):
         return
     folder = find_folder(volume)
-    if folder.parent in (current.volumes, current.nodes[0].shared) and folder.exists():
+    export = gluster.locate_export(current)
+    if folder.parent == current.nodes[0].shared:
+        folder = export / folder.name  # a squashed root could not delete the pods' folders
+    if folder.parent in (current.volumes, export) and folder.exists():
         shutil.rmtree(folder)
     try:
         server.request("DELETE", f"{VOLUMES}/{volume['metadata']['name']}")

@@ -1,16 +1,19 @@
-"""On a network file system, a training across two nodes gives the same model as on one."""
+"""On a network file system that squashes root, two nodes give the same model as one."""
 
 import collections
 import json
+import os
+import re
 
 import pytest
 
-from devcluster import settings, stack
+from devcluster import settings, shell, stack
 from devcluster.layout import Layout
-from tests.support import e2e
+from tests.support import e2e, hf_mirror
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
+NOBODY = 65534
 HOST = "kubernetes.io/hostname"
 CARD = "example.com/card"
 """Each node has one, so two pods that ask for it run on different nodes, as with GPUs."""
@@ -98,6 +101,83 @@ def test_each_node_has_its_own_mount_of_the_same_files(shared):
     here.write_text("written")
     assert there.read_text() == "written"
     assert here.stat().st_dev != there.stat().st_dev
+    assert there.stat().st_uid == NOBODY
+
+
+def run_as_pod(folder, command):
+    user = ("setpriv", "--reuid=65532", "--regid=65532", "--clear-groups")
+    shell.run("env", "-C", folder, *user, "sh", "-c", command)
+
+
+def test_a_closed_volume_blocks_until_the_command_in_the_message_is_run(shared):
+    e2e.create_claim("closed")
+    bound = "--for=jsonpath={.status.phase}=Bound"
+    stack.kubectl("wait", "pvc/closed", "-n", e2e.NAMESPACE, bound)
+    volume = e2e.find_folder("closed")
+    volume.rmdir()  # it belongs to nobody, who may not give it away
+    run_as_pod(volume.parent, f"mkdir -m 2771 {volume.name}")
+    spec = {"rounds": 1, "quorum": {}, "participants": [{"name": "north"}]}
+    stack.apply(e2e.a_federation("closed", shared.image, exchange={"claimName": "closed"}, **spec))
+    message = e2e.reaches("closed", "Blocked")["message"]
+    print(message)
+    run_as_pod(volume, re.search(r"chmod [^;]+", message)[0])
+    e2e.reaches("closed", "Succeeded")
+
+    stack.kubectl("delete", "fedt/closed", "pvc/closed", "-n", e2e.NAMESPACE, "--wait=false")
+    e2e.wait_until("the volume is deleted", lambda: volume.name not in os.listdir(volume.parent))
+
+
+@pytest.fixture
+def mirror(shared, tmp_path):
+    """Serve `tmp_path` as a hub, which the Secret `mirror` names. Yield its address."""
+    host = settings.settings().place.host_address
+    server = hf_mirror.Mirror(host)
+    server.folder = tmp_path
+    endpoint = f"--from-literal=HF_ENDPOINT={server.url}"
+    stack.kubectl("create", "secret", "generic", "mirror", "-n", e2e.NAMESPACE, endpoint)
+    yield host
+    server.stop()
+
+
+def test_a_language_model_is_fetched_trained_and_written_to_its_claim(shared, mirror, tmp_path):
+    from safetensors.numpy import load_file
+
+    from tests.support.recipes.sft import a_model, a_tokenizer
+
+    base, data = tmp_path / "org/llama", tmp_path / "data"
+    a_model().save_pretrained(base)
+    a_tokenizer().save_pretrained(base)
+    (data / "notes").mkdir(parents=True)
+    rows = [{"prompt": f"w{5 + n}", "completion": "w21 w22"} for n in range(8)]
+    (data / "notes/train.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    for claim in ("scratch", "models"):
+        e2e.create_claim(claim)
+    claims = {"data": {"claimName": "data", "subPath": "notes"}}
+    claims["scratch"] = {"claimName": "scratch"}
+    training = a_training(
+        "llama",
+        "",
+        model={"base": {"hub": "org/llama", "secretName": "mirror"}},
+        network={"fetchEgress": [{"cidr": f"{mirror}/32"}]},
+        recipe={"name": "SFT", "data": {"files": ["train.jsonl"]}, "steps": 2, "batchSize": 2},
+        adapters={"rank": 4},
+        trainer={"image": stack.load_recipes()},
+        participants=[{"name": "north", **claims}],
+        quorum={},
+        output={"claimName": "models", "path": "llama", "merge": True},
+    )
+    (file := tmp_path / "federation.yaml").write_text(json.dumps(training))
+    # A second node would have to unpack gigabytes too.
+    with e2e.tainted(shared.nodes[1], "reference=true:NoSchedule"):
+        e2e.fedtrain("apply", file, f"--claim=data={data}")
+        e2e.reaches(training["metadata"]["name"], "Succeeded", seconds=900)
+
+    written = e2e.find_folder("models") / "llama"
+    shell.run("env", "-C", written, "sha256sum", "--check", "SHA256SUMS")
+    before, after = (load_file(folder / "model.safetensors") for folder in (base, written))
+    changed = {name for name in before if (before[name] != after[name]).any()}
+    assert "model.layers.0.self_attn.q_proj.weight" in changed
+    assert "model.embed_tokens.weight" not in changed
 
 
 @pytest.mark.parametrize(("access", "pods"), MODES)
