@@ -44,8 +44,11 @@ def test_the_command_in_the_message_repairs_an_older_versions_folders(workloads,
     waiting = {"reason": "CreateContainerConfigError", "message": REFUSAL}
     pod["status"] = {"containerStatuses": [{"name": "train", "state": {"waiting": waiting}}]}
     assert find_obstacles(pod, tmp_path)
+    (records := tmp_path / "patients.csv").touch()
+    records.chmod(0o664)
     problem = pod_status.explain_pending([pod], [])
     assert problem.reason == waiting["reason"]
     subprocess.run(["sh", "-c", problem.message.rpartition(": ")[2]], cwd=tmp_path, check=True)
     assert not find_obstacles(pod, tmp_path)
+    assert records.stat().st_mode & 0o777 == 0o660
     assert [own.stat().st_mode & 0o7 for own in tmp_path.glob("*/updates/*")] == [0]

@@ -169,7 +169,7 @@ def test_the_job_mounts_no_data_scratch_identity_or_update(merge):
     spec["trainer"] = {"image": "digits", "command": ["train"], "volumes": [volume]}
     pod = render(model={"base": {"claimName": "base"}}, **spec)
     assert list_mounts(pod) == {
-        ("exchange", "digits-1a2b3c4d/global/1/1", False),
+        ("exchange", "digits-1a2b3c4d/global/1", False),
         ("data-north", "llama", False),
         ("models", None, True),
     }

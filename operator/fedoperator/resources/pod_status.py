@@ -151,7 +151,8 @@ def _add_sub_path_remedy(message: str, pod: View) -> str:
             if mount["name"] == failed[1]:
                 parts = (mount.get("subPath") or "").rstrip("/").split("/")
                 above.update("/".join(parts[:depth]) for depth in range(1, len(parts)))
-    command = "chmod o+rx ."
+    # The closed root may be all that protects the files, so they are closed before it is opened.
+    command = "chmod -R o-rw . && chmod o+rx ."
     if above:
         command += f" && chmod o+x {shlex.join(sorted(above))}"
     return f"{message}; if that volume squashes root, as NFS does, run in its root: {command}"
