@@ -22,7 +22,7 @@ class Origin(enum.Enum):
     RECORDED = "the annotation names this training"
     NEW = "it is missing, or was copied from a training with another name or namespace"
     RERUN = "it names another UID, and kubectl wrote it"
-    RESTORED = "it names another UID, and something else wrote it"
+    RESTORED = "it names another UID, and a backup tool seems to have written it"
 
 
 def read(training: View) -> str:
@@ -39,7 +39,7 @@ def find_origin(training: View) -> Origin:
     if namespace != meta["namespace"]:
         # Programs also copy trainings between namespaces, and expect them to start.
         has_label = RESTORE_LABEL in (meta.get("labels") or {})
-        return Origin.RESTORED if has_label and not _is_written_by_kubectl(meta) else Origin.NEW
+        return Origin.RESTORED if has_label else Origin.NEW
     if uid == meta["uid"]:
         return Origin.RECORDED
     return Origin.RERUN if _is_written_by_kubectl(meta) else Origin.RESTORED
