@@ -5,7 +5,18 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from fedoperator.api import allowlist, base, consent, openapi, round, site, status, training
+from fedoperator.api import (
+    allowlist,
+    base,
+    consent,
+    consent_status,
+    openapi,
+    round,
+    round_status,
+    site,
+    status,
+    training,
+)
 from fedoperator.api.validation import cross_field, immutability
 from fedtrain.contract import RECIPES
 from generate.repeats import link_repeats
@@ -68,9 +79,11 @@ maintain the list for you. With GitOps, you can
 def files() -> dict[str, str]:
     pages = {
         "training.md": _training_sections(),
-        "round.md": _resource_sections(ROUND, round.RoundSpec, round.RoundStatus),
+        "round.md": _resource_sections(ROUND, round.RoundSpec, round_status.RoundStatus),
         "site.md": _resource_sections(SITE, site.SiteSpec, site.SiteStatus),
-        "consent.md": _resource_sections(CONSENT, consent.ConsentSpec, consent.ConsentStatus),
+        "consent.md": _resource_sections(
+            CONSENT, consent.ConsentSpec, consent_status.ConsentStatus
+        ),
         "allowlist.md": [ALLOWLIST, *sections(allowlist.AllowlistSpec, "spec")],
     }
     return {f"docs/reference/{name}": text for name, text in link_repeats(pages).items()}

@@ -22,7 +22,7 @@ import numpy as np
 import urllib3
 
 from benchmarks.harness.gateway_process import GatewayProcess, receipt_of, until
-from fedoperator.api.consent import HubBaseModel
+from fedoperator.api.consent_permissions import HubBaseModel
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.common.files import write_atomic
 from fedoperator.protocol import keys

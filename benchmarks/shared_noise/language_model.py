@@ -18,7 +18,7 @@ import yaml
 
 from benchmarks import page
 from benchmarks.shared_noise.runs import open_roster, read_status, run_training
-from fedoperator.api.round import RoundStatus
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.verdicts import gain, gain_text
 from fedoperator.verdicts.measured import Measured
 

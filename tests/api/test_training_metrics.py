@@ -2,7 +2,8 @@
 
 import math
 
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 
 
 def accepted(name: str, loss: float, weight: float | None = None) -> TaskStatus:

@@ -17,16 +17,10 @@ from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.baseline_status import Baselines, ParticipantScores, Scores
 from fedoperator.api.guarantee import GuaranteeStatus
-from fedoperator.api.round import (
-    Accelerators,
-    AggregationStats,
-    FederatedRound,
-    Range,
-    RoundSpec,
-    RoundStatus,
-    TaskStatus,
-)
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import Accelerators, AggregationStats, Range, RoundStatus
 from fedoperator.api.status import PastEvaluation, Phase, TrainingStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.controller.metrics.registry import OperatorMetrics, TrainingSnapshot
 from fedoperator.controller.settings import Settings
 from fedoperator.sites.gateway.metrics import GatewayMetrics

@@ -3,7 +3,8 @@
 import pytest
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.cli.commands import diff
 
 

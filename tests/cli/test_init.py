@@ -15,7 +15,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main, sdk
 from fedoperator.cli.commands.init import document
 from fedoperator.local import project_folders
-from fedoperator.rounds import workloads
+from fedoperator.rounds import building
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
 from fedtrain.cards import model_card
@@ -295,7 +295,7 @@ def test_a_rehearsal_is_recognizable_and_claims_no_guarantee(init):
             roster=spec.roster,
             sealing={},
             budget={"epsilon": 3, "delta": 1e-5, "rounds": spec.rounds},
-            shared_noise=workloads.shared_noise_settings(spec),
+            shared_noise=building.shared_noise_settings(spec),
         )
         return shares.plan_share(task, identity.roster)
 

@@ -5,7 +5,9 @@ from typing import Any
 import pytest
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus, TaskStatus, round_name
+from fedoperator.api.round import FederatedRound, RoundSpec, round_name
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.local.console import Console

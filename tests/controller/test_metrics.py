@@ -9,16 +9,10 @@ import pytest
 from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.baseline_status import Baselines, ParticipantScores, Scores
-from fedoperator.api.round import (
-    Accelerators,
-    AggregationStats,
-    FederatedRound,
-    Range,
-    RoundSpec,
-    RoundStatus,
-    TaskStatus,
-)
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import Accelerators, AggregationStats, Range, RoundStatus
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from tests.support.guarantee_views import Views

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from devcluster import shell, stack
-from fedoperator.api.training import Security
+from fedoperator.api.security import Security
 from tests.support.e2e import (
     NAMESPACE,
     a_federation,

@@ -8,8 +8,9 @@ from unittest import mock
 import pytest
 
 import fedtrain
-from fedoperator.api.consent import SiteSettings
-from fedoperator.api.training import Security, TrainingSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.security import Security
+from fedoperator.api.training import TrainingSpec
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload

@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 from safetensors import numpy as safetensors
 
-from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.definitions import TRAINING_METRICS

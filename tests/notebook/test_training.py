@@ -13,7 +13,9 @@ import pytest
 import yaml
 
 from fedoperator.api.codegen import crd
-from fedoperator.api.training import Data, Participant, Quorum, TrainingSpec
+from fedoperator.api.participant import Data, Participant
+from fedoperator.api.participation import Quorum
+from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.notebook import FederatedTraining, Invalid
 from fedoperator.notebook.plain_values import to_plain

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.status import EarlierTraining, GlobalModel, TrainingStatus
 from fedoperator.cli.commands.privacy import on_claim
 from fedoperator.cli.main import main

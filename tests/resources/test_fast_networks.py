@@ -5,7 +5,7 @@ import json
 import pytest
 
 from fedoperator.api import API_VERSION
-from fedoperator.api.consent import SiteTrainer
+from fedoperator.api.consent_settings import SiteTrainer
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient

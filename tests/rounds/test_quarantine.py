@@ -7,8 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.api.base import truncate_time
-from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus, TaskStatus
-from fedoperator.api.training import Quarantine, Selection, Training, TrainingSpec
+from fedoperator.api.participation import Quarantine, Selection
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.local import console

@@ -7,14 +7,16 @@ import sys
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
-from fedoperator.api.round import FederatedRound, RoundSpec, TaskStatus
-from fedoperator.api.training import Security
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.security import Security
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import jobs
 from fedoperator.resources.task_result import TaskResult
+from fedoperator.rounds.building import build_workload
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.workloads import Workload, build_workload
+from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.check.stand_in import StandIn

@@ -2,11 +2,17 @@
 
 from dataclasses import replace
 
-from fedoperator.rounds.observed import AttemptKey, Failure, HubReport, Observed, WorkloadState
+from fedoperator.rounds.observed import (
+    AttemptKey,
+    Failure,
+    HubReport,
+    Observed,
+    ResidentJob,
+    WorkloadState,
+)
 from fedoperator.rounds.resident_pods import (
     RECONNECT_WINDOW,
     SHUTDOWN_GRACE,
-    ResidentJob,
     find_jobs,
     reconnect_deadline,
 )

@@ -5,7 +5,8 @@ sent the same update, or normBound does not suit the sealed updates.
 import numpy as np
 import pytest
 
-from fedoperator.api.round import AggregationStats, Range, RoundStatus, TaskStatus
+from fedoperator.api.round_status import AggregationStats, Range, RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.cli.commands import describe
 from fedoperator.rounds import round_warnings
 from fedtrain.contract import Role

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.local import console
 from fedoperator.report import baselines_table, curves
 from fedoperator.rounds import size_limit

@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fedoperator.api.training import Selection
+from fedoperator.api.participation import Selection
 from fedoperator.rounds.selection import select
 
 names = st.sets(st.from_regex("[a-z]{1,6}", fullmatch=True), min_size=1, max_size=30)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from fedoperator.api.round import TaskStatus
 from fedoperator.api.site import SiteTraining
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.protocol import site_status_text
 from fedoperator.rounds import last_failure, status_text
 from fedoperator.rounds.last_failure import LastFailure

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api.round import FederatedRound, RoundSpec, RoundStatus
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import AttemptKey, WorkloadState, WorkloadStatus

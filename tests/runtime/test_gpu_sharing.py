@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from fedoperator.api.recipe import build_command
 from fedoperator.api.trainer import TrainerFields
+from fedoperator.rounds.building import build_workload, strip_script
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.workloads import build_workload, strip_script
 from fedoperator.runtime import gpu_discovery, gpu_sharing
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gpu_sharing import Grant, Use, build_request, choose_cards

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.cli import main
 from fedoperator.sites.agent import audit_recorder, privacy_ledgers
 from fedoperator.sites.agent.ledger import copies

@@ -5,7 +5,7 @@ import shutil
 import pytest
 import yaml
 
-from fedoperator.api.consent import ConsentStatus
+from fedoperator.api.consent_status import ConsentStatus
 from fedoperator.cli.main import main
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.sites.agent.steps import TaskState, next_step

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.site import SiteStatus, SiteTraining
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Progress

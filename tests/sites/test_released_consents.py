@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import Person
+from fedoperator.api.consent_settings import Person
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.runner.workloads import build_process_workload

@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fedoperator.api.consent import RequestContext, SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.protocol.notices import Introduction, TrainingNotice
 from fedoperator.runtime.run_directory import RunDir

@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-from fedoperator.api.consent import RequestContext
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.cli.main import main
 from fedoperator.client.training_reader import LocalSource

@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from fedoperator.api import recipe_labels
-from fedoperator.api.consent import Permissions, Person, SiteSettings
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import Person, SiteSettings
 from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.trainer import TrainerFields
 from fedtrain.contract import EVALUATE_ONLY, RECIPE_OPTIONS, RECIPES, RecipeInfo

@@ -7,7 +7,8 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from fedoperator.api.training import Participant, Training
+from fedoperator.api.participant import Participant
+from fedoperator.api.training import Training
 from fedoperator.cli import hints
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape

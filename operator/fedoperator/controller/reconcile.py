@@ -44,6 +44,7 @@ from fedoperator.rounds import (
     resident_pods,
     training_status,
 )
+from fedoperator.rounds.conditions import add_health_conditions, observe_edit
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import STARTUP_GRACE, Observed, Problem
 from fedoperator.rounds.plan import Plan
@@ -394,7 +395,7 @@ class Reconciler:
         """Do what `decide` does after an edit of a finished training, if it cannot be called."""
         meta = stored["metadata"]
         if old.observed_generation != meta["generation"]:
-            status = training_status.observe_edit(old, meta["generation"])
+            status = observe_edit(old, meta["generation"])
             await self._committer.write_status(stored, status)
             event = events.build_late_edit_event(meta["name"], status)
             await self._committer.post_events_about(meta, [event])
@@ -433,7 +434,7 @@ def _blocked_status(
         last_transition_time=since,
         observed_generation=generation,
     )
-    conditions = training_status.add_health_conditions(
+    conditions = add_health_conditions(
         [*(c for c in old.conditions if c.type != "Blocked"), blocked]
     )
     changes = {"phase": "Blocked", "reason": reason, "message": blocked.message, "activity": None}

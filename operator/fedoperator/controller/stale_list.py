@@ -16,7 +16,7 @@ from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources.labels import TRAINING_LABEL
 from fedoperator.resources.metadata import Object, get_label, is_owned
 from fedoperator.rounds import resident_pods
-from fedoperator.rounds.observed import AttemptKey, Observed, WorkloadStatus
+from fedoperator.rounds.observed import HUB, AttemptKey, Observed, WorkloadStatus
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import workload_name
 from fedtrain.contract import Role
@@ -36,7 +36,7 @@ def jobs_to_read(
     replaced = {workload.key.resident for workload in plan.create if workload.resident}
     # Without a hub, the plan first writes a new task `prepare` into a round.
     if plan.rounds and not any(map(_is_live_hub, observed.workloads)):
-        replaced.add(resident_pods.HUB)
+        replaced.add(HUB)
     if not replaced:
         return names
     tasks = {report.key for report in observed.reports} | set(_latest_attempts(rounds))
@@ -75,7 +75,7 @@ async def check(
 
 
 def _is_live_hub(job: WorkloadStatus) -> bool:
-    is_hub = job.resident and job.key.participant == resident_pods.HUB
+    is_hub = job.resident and job.key.participant == HUB
     return is_hub and not job.finished and not job.deleting
 
 

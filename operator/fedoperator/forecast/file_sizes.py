@@ -10,7 +10,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from fedoperator.api.training import Participant, TrainingSpec
+from fedoperator.api.participant import Participant
+from fedoperator.api.training import TrainingSpec
 from fedtrain.contract import CODECS, TOPK_INDEX_DTYPE, CodecSettings
 
 FLOATING = frozenset({"F64", "F32", "F16", "BF16"})

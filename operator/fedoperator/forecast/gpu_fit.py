@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Literal, NamedTuple
 
+from fedoperator.api.participant import Participant
 from fedoperator.api.trainer import processes_per_node
-from fedoperator.api.training import Participant, TrainingSpec
+from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast.gpu_memory import Setup, estimate_peak, plan_keeping
 from fedoperator.forecast.model_shape import ModelShape
 

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from fedoperator.api.aggregation import Compression
-from fedoperator.api.training import Scratch, TrainingSpec
+from fedoperator.api.participant import Scratch
+from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation.cross_field import SPEC_RULES
 from fedoperator.forecast import file_sizes
 from fedoperator.forecast.file_sizes import ModelSize

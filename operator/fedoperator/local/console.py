@@ -11,7 +11,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import ClassVar
 
-from fedoperator.api.round import FederatedRound, RoundStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.site import ConsentState
 from fedoperator.api.training import Training
 from fedoperator.common import escape
@@ -19,11 +20,11 @@ from fedoperator.common.formatting import align_columns, join_first, seconds_bet
 from fedoperator.report import activity, baselines_table, closing_table, scores_table
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds import (
+    blockers,
     evaluation,
     quarantine,
     scoring,
     status_text,
-    training_status,
 )
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.totals import Totals
@@ -149,7 +150,7 @@ class Console:
     def _shorten_repeats(self, line: str) -> str:
         """Reduce problems that were already printed to their reason."""
         for reason, cause in self._printed_problems:
-            for limit in (None, *training_status.CAUSE_LIMITS):
+            for limit in (None, *blockers.CAUSE_LIMITS):
                 line = line.replace(f"{reason}: {cause[:limit]}", reason)
         return line
 

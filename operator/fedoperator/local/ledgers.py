@@ -13,7 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from fedoperator.api.training import Participant, Training, TrainingSpec
+from fedoperator.api.participant import Participant
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
 from fedoperator.runtime import scratch

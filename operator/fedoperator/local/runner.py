@@ -38,7 +38,13 @@ from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import activity, gpu_failures, readiness, resident_pods, training_status
+from fedoperator.rounds import (
+    activity,
+    blockers,
+    gpu_failures,
+    readiness,
+    resident_pods,
+)
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure
 from fedoperator.rounds.plan import Plan
@@ -454,7 +460,7 @@ class Runner:
         if self._blocked_since is None or status.phase != "Blocked":
             return None
         current = self._get_round(status.round)
-        if current is not None and training_status.is_trying_again(current.status):
+        if current is not None and blockers.is_trying_again(current.status):
             return None
         is_stuck = self._is_refused() or self._is_unrecoverable()
         unrecoverable = is_stuck and not self._is_listening

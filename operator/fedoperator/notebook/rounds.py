@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.common.formatting import format_metrics, format_seconds, seconds_between
 from fedoperator.notebook import html
 from fedoperator.notebook.model import StateDict

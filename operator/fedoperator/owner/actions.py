@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from fedoperator.api.consent import DEFAULT_LEDGER, TRIAL_TIME_LIMIT, ConsentSpec, MissingTraining
+from fedoperator.api.consent import DEFAULT_LEDGER, TRIAL_TIME_LIMIT, ConsentSpec
+from fedoperator.api.consent_status import MissingTraining
 from fedoperator.client.kube import ApiError
 from fedoperator.common import escape
 from fedoperator.common.errors import FieldError, OptionError, UsageError

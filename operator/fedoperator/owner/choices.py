@@ -7,9 +7,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from fedoperator.api.adapters import BaseCopy
-from fedoperator.api.consent import ConsentSpec, Person
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import Person
+from fedoperator.api.participant import Data, Scratch
 from fedoperator.api.secagg_rules import PartyIdentity
-from fedoperator.api.training import Data, Scratch
 from fedoperator.common.errors import OptionError, UsageError
 from fedoperator.sites.records.consent import mapping, person, specs
 from fedoperator.sites.records.consent.coverage import Consent

@@ -6,7 +6,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from fedoperator.api.consent import DEFAULT_LEDGER, Blocker
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.consent_status import Blocker
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, pluralize

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from fedoperator.api.base import parse_duration
-from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
+from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.site import Site
 from fedoperator.sites.records.consent.coverage import Consent

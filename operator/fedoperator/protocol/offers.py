@@ -16,7 +16,7 @@ from pydantic import Field, PlainSerializer, StrictBool, StrictInt
 
 from fedoperator.api.accelerators import count_ranks_before_0_3
 from fedoperator.api.base import NAME_PATTERN, parse_duration
-from fedoperator.api.consent import HubBaseModel
+from fedoperator.api.consent_permissions import HubBaseModel
 from fedoperator.api.privacy import Budget
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.api.site import SENT_TRAINER_FIELDS

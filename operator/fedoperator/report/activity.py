@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from fedoperator.api.activity import TaskActivity
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.site import ConsentState
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first, truncate
 from fedoperator.report.sites_table import SiteView

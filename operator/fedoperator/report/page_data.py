@@ -4,7 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import truncate
 from fedoperator.report import curves, dropouts, participants, timing

@@ -4,7 +4,8 @@ import statistics
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from fedoperator.api.round import FederatedRound, TaskState, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskState, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import quarantine
 

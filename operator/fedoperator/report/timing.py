@@ -4,7 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.common.formatting import seconds_between
 from fedoperator.report import curves
 

@@ -6,8 +6,9 @@ from fedoperator.api.field_types import SHARED_MEMORY_PATH, parse_quantity
 from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.recipe import build_command
 from fedoperator.api.scheduling import KUEUE_LABELS
+from fedoperator.api.security import Security
 from fedoperator.api.trainer import Resources, TrainerFields, count_accelerators
-from fedoperator.api.training import Security, Training
+from fedoperator.api.training import Training
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import RECIPES, Role

@@ -9,8 +9,10 @@ Nobody can verify a refusal, and the next round may be refused as well. So after
 after any refusal that has cost privacy budget, the training waits for the user's decision.
 """
 
-from fedoperator.api.round import Abandonment, Rounds, RoundStatus, TaskStatus
+from fedoperator.api.round import Rounds
+from fedoperator.api.round_status import Abandonment, RoundStatus
 from fedoperator.api.status import MAX_ABANDONED
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds.observed import Problem
 

@@ -7,7 +7,8 @@ result fails the training, an absent site is eventually late, but one that await
 
 from datetime import datetime, timedelta
 
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.observed import (
     DOWNLOAD_FAILING,

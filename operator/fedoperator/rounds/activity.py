@@ -6,8 +6,9 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.activity import MAX_TASKS, STARTING, Activity, TaskActivity
 from fedoperator.api.base import truncate_time
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import expected_end
 from fedoperator.rounds.observed import SITE_AWAY, UPLOADING, AttemptKey

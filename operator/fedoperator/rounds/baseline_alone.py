@@ -6,7 +6,8 @@ baseline. A task that fails does not fail the training; `rounds.baselines` repor
 """
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import FederatedRound, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.rounds import evaluation, personalization
 

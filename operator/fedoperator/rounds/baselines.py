@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines, ParticipantScores, Scores
-from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound, Rounds
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import evaluation, result_parsing, scoring, size_limit
 from fedoperator.verdicts.measured import count_records, drop_ties

@@ -1,18 +1,23 @@
 """The inputs that `decide` passes to every step of one reconciliation."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
-from typing import Any, Self
+from datetime import datetime, timedelta
+from typing import Any
 
-from fedoperator.api.base import truncate_time
-from fedoperator.api.round import TaskStatus
 from fedoperator.api.site import SiteStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import resident_pods, retry
-from fedoperator.rounds.observed import AttemptKey, Observed, Problem, WorkloadState, WorkloadStatus
-from fedoperator.rounds.resident_pods import HUB, ResidentJob
+from fedoperator.rounds.observed import (
+    HUB,
+    AttemptKey,
+    Problem,
+    ResidentJob,
+    WorkloadStatus,
+)
 from fedtrain.contract import Role
+
+MAX_BACKOFF = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,24 +44,6 @@ class Context:
     sites: Mapping[str, SiteStatus] | None = None
     has_queue: bool = False
     last_freed_at: datetime | None = None
-
-    @classmethod
-    def from_observed(cls, training: Training, observed: Observed, now: datetime) -> Self:
-        now = truncate_time(now)
-        residents = resident_pods.find_jobs(training.spec, observed, now)
-        workloads = resident_pods.merge_reports(observed)
-        since = observed.watching_since and truncate_time(observed.watching_since)
-        return cls(
-            training=training,
-            workloads=workloads,
-            problems=observed.problems,
-            now=now,
-            resident_jobs=residents,
-            watching_since=since,
-            sites=observed.sites,
-            has_queue=any(job.queue for job in observed.workloads),
-            last_freed_at=_find_last_freed_at(observed.workloads, now),
-        )
 
     @property
     def spec(self) -> TrainingSpec:
@@ -96,20 +83,8 @@ class Context:
         written a moment that is too late."""
         if moment is None or self.spec_changed:
             return True
-        return self.now >= moment or moment - self.now > retry.MAX_BACKOFF
+        return self.now >= moment or moment - self.now > MAX_BACKOFF
 
     def clamp(self, moment: datetime | None) -> datetime:
         """`moment`, or now if it is None or (because another operator's clock ran ahead) later."""
         return self.now if moment is None else min(moment, self.now)
-
-
-def _find_last_freed_at(jobs: Iterable[WorkloadStatus], now: datetime) -> datetime | None:
-    moments = []
-    for job in jobs:
-        if job.at_site or job.resident or not job.key.participant:
-            continue
-        if job.state is WorkloadState.READY:
-            return now
-        if job.finished and job.ended_at is not None:
-            moments.append(min(job.ended_at, now))
-    return max(moments, default=None)

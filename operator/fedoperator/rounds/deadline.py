@@ -16,8 +16,10 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from fedoperator.api.base import parse_duration
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus, any_open
-from fedoperator.api.training import Quorum
+from fedoperator.api.participation import Quorum
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.rounds import absence, outages
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (

@@ -4,56 +4,51 @@ Results are copied into the rounds before any deadline applies, and the rounds a
 pods must exist. So a crash between two writes, or a stale list of Jobs, costs only time.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
-from fedoperator.api.base import parse_duration
-from fedoperator.api.round import FederatedRound, Rounds, TaskStatus
+from fedoperator.api.base import parse_duration, truncate_time
+from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
     baseline_alone,
-    deadline,
+    conditions,
+    deletion,
     events,
     exchange_setup,
-    initial_model,
     job_results,
     job_retention,
-    kept_failures,
     lost_model,
     model_fetch,
     output,
     output_check,
+    output_status,
     personalization,
     phases,
     privacy_budget,
-    readiness,
     resident_pods,
     secagg_quorum,
     size_limit,
     task_transitions,
     time_accounting,
     training_status,
+    wake_up,
 )
+from fedoperator.rounds.building import build_workload
 from fedoperator.rounds.context import Context
+from fedoperator.rounds.deletion import KEPT_ATTEMPTS, Live
 from fedoperator.rounds.observed import (
-    STARTUP_GRACE,
     AttemptKey,
     Observed,
     WorkloadState,
     WorkloadStatus,
 )
 from fedoperator.rounds.plan import Plan
-from fedoperator.rounds.workloads import Workload, build_workload
+from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
-
-KEPT_ATTEMPTS = 10
-"""How many earlier attempts of a task keep their Jobs and logs."""
-
-# The tasks that need pods now, each with its round.
-Live = Mapping[AttemptKey, tuple[FederatedRound, TaskStatus]]
 
 
 def decide(
@@ -69,7 +64,7 @@ def decide(
     """
     if training.deleting:
         return Plan(status=training.status)
-    context = Context.from_observed(training.with_pins(), observed, now)
+    context = _build_context(training.with_pins(), observed, now)
     if training.status.terminal:
         return _plan_finished(context, observed)
 
@@ -90,12 +85,42 @@ def decide(
     return replace(plan, rounds=changed, events=new_events)
 
 
+def _build_context(training: Training, observed: Observed, now: datetime) -> Context:
+    now = truncate_time(now)
+    residents = resident_pods.find_jobs(training.spec, observed, now)
+    workloads = resident_pods.merge_reports(observed)
+    since = observed.watching_since and truncate_time(observed.watching_since)
+    return Context(
+        training=training,
+        workloads=workloads,
+        problems=observed.problems,
+        now=now,
+        resident_jobs=residents,
+        watching_since=since,
+        sites=observed.sites,
+        has_queue=any(job.queue for job in observed.workloads),
+        last_freed_at=_find_last_freed_at(observed.workloads, now),
+    )
+
+
+def _find_last_freed_at(jobs: Iterable[WorkloadStatus], now: datetime) -> datetime | None:
+    moments = []
+    for job in jobs:
+        if job.at_site or job.resident or not job.key.participant:
+            continue
+        if job.state is WorkloadState.READY:
+            return now
+        if job.finished and job.ended_at is not None:
+            moments.append(min(job.ended_at, now))
+    return max(moments, default=None)
+
+
 def _plan_finished(context: Context, observed: Observed) -> Plan:
     """The plan for a training that has ended earlier, and that somebody may have edited since."""
     training, plan = context.training, _plan_shutdown(context, observed)
     if not context.spec_changed:
         return plan
-    status = training_status.observe_edit(training.status, training.generation)
+    status = conditions.observe_edit(training.status, training.generation)
     event = events.build_late_edit_event(training.name, status)
     return replace(plan, status=status, events=(event,))
 
@@ -113,7 +138,7 @@ def _continue_output(
 ) -> tuple[TrainingStatus, Rounds]:
     last = rounds.get(status.round) or phases.create_missing_round(context, None)
     last = output.advance(context, last)
-    return output.build_status(context, status, last), {**rounds, status.round: last}
+    return output_status.build_status(context, status, last), {**rounds, status.round: last}
 
 
 def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
@@ -168,7 +193,7 @@ def _compute_status(context: Context, rounds: Rounds) -> tuple[TrainingStatus, R
     if status.terminal:
         rounds = {n: phases.drop_unfinished(context.training, rnd) for n, rnd in rounds.items()}
         status = training_status.build(context, rounds)  # dropping tasks changes its counts
-    return output_check.update_status(context, status, rounds), rounds
+    return output_status.update_status(context, status, rounds), rounds
 
 
 def _finalize_rounds(
@@ -210,11 +235,11 @@ def _plan_workloads(
     return Plan(
         status=status,
         create=tuple(create),
-        delete=tuple(_jobs_to_delete(context, observed, live, max(rounds))),
+        delete=tuple(deletion.select_jobs(context, observed, live, max(rounds))),
         dispatch=tuple(dispatch),
         idle_timeout=idle_timeout,
         prune_before=_oldest_kept_round(context.training),
-        wake_at=_next_wake_up(context, latest, observed.reports_since),
+        wake_at=wake_up.find_next(context, latest, observed.reports_since),
     )
 
 
@@ -231,33 +256,6 @@ def _wanted_workloads(context: Context, live: Live) -> Iterator[tuple[Workload, 
             yield workload, job is not None
 
 
-def _jobs_to_delete(
-    context: Context, observed: Observed, live: Live, current: int
-) -> Iterator[WorkloadStatus]:
-    """Unfinished Jobs that are no longer needed, and old finished ones. A Job that has not started
-    is also replaced if its trainer was edited, because it might never start."""
-    spec, working = context.spec, frozenset(live)
-    keys = sorted((job.key for job in observed.workloads), key=lambda key: key.attempt)
-    latest = {(key.role, key.round, key.participant): key.attempt for key in keys}
-    kept = resident_pods.last_site_tasks(spec, observed.workloads)
-    kept |= kept_failures.select(spec, observed.workloads)
-    for job in (job for job in observed.workloads if not job.deleting and job.key not in kept):
-        key = job.key
-        _, task = live.get(key, (None, None))
-        if job.finished:
-            # This is safe, because a later attempt starts only once this one's result is stored.
-            newer = latest[key.role, key.round, key.participant] - key.attempt
-            gone = resident_pods.latest_round(job, observed) <= current - 2 or newer > KEPT_ATTEMPTS
-        elif task is not None and task.state == "Invited" and job.state is WorkloadState.PENDING:
-            gone = resident_pods.is_outdated(spec, job)
-        else:
-            gone = task is None and not job.resident
-        if job.resident and not job.finished:
-            gone |= resident_pods.should_delete(spec, context.resident_jobs, working, job)
-        if gone:
-            yield job
-
-
 def _plan_output(context: Context, observed: Observed, last: FederatedRound) -> Plan:
     """Stop all pods as after the end of the training, except for that of the output's task."""
     task, plan = last.status.output, _plan_shutdown(context, observed)
@@ -271,7 +269,7 @@ def _plan_output(context: Context, observed: Observed, last: FederatedRound) -> 
     create = None
     if task.is_live and key not in context.workloads:
         create = build_workload(context.training, last, Role.OUTPUT, task)
-    moments = [plan.wake_at, _next_wake_up(context, {last.spec.round: last}, None)]
+    moments = [plan.wake_at, wake_up.find_next(context, {last.spec.round: last}, None)]
     return replace(
         plan,
         create=(create,) if create else (),
@@ -312,30 +310,3 @@ def _plan_shutdown(context: Context, observed: Observed) -> Plan:
 def _oldest_kept_round(training: Training) -> int | None:
     oldest = training.status.round - training.spec.history + 1
     return oldest if oldest > 0 else None
-
-
-def _next_wake_up(
-    context: Context, rounds: Rounds, reports_since: datetime | None
-) -> datetime | None:
-    """When the next deadline or back-off ends, so that `decide` must run without a watch event."""
-    spec, now = context.spec, context.now
-    moments = [resident_pods.reconnect_deadline(context.resident_jobs.values(), reports_since)]
-    if not spec.suspend and readiness.find_blocker(context):
-        moments.append(now + readiness.POLL_INTERVAL)
-    for number, rnd in rounds.items():
-        status = rnd.status
-        moments += [] if spec.suspend else [status.not_before]
-        moments += lost_model.list_moments(context.training, rnd)
-        for role, task in status.tasks():
-            job = context.find_job(role, number, task)
-            if not spec.suspend:
-                if task.state == "Retrying" or (role is Role.OUTPUT and task.is_live):
-                    moments.append(task.not_before)
-                moments += deadline.list_moments(context, rnd, role, task)
-                if role is Role.INIT:
-                    moments.append(initial_model.turn_ends_at(context, task))
-            # A pod that was ready and is not ready any more may be unable to terminate.
-            is_pending = job is not None and job.state is WorkloadState.PENDING
-            if task.state == "Invited" or (task.state == "Running" and is_pending):
-                moments += [job.created_at + STARTUP_GRACE if job else None, now + STARTUP_GRACE]
-    return min((moment for moment in moments if moment is not None and moment > now), default=None)

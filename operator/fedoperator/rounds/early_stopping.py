@@ -1,8 +1,10 @@
 """Applies spec.stop and spec.keep.best: ends a training early, and finds its best models."""
 
-from fedoperator.api.round import FederatedRound, Rounds, RoundStatus
+from fedoperator.api.evaluation import Stop
+from fedoperator.api.round import FederatedRound, Rounds
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
-from fedoperator.api.training import Stop, Training, TrainingSpec
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.verdicts import direction
 
 

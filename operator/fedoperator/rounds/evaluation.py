@@ -2,7 +2,9 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first
 from fedoperator.rounds import scoring

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import TaskStatus
 from fedoperator.api.status import Phase
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import pluralize
 from fedoperator.rounds import contributions, evaluation

@@ -4,8 +4,10 @@ import difflib
 from collections.abc import Iterator, Sequence
 
 from fedoperator.api import rank_warnings, score_warnings
-from fedoperator.api.round import FederatedRound, Rounds, RoundStatus, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound, Rounds
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.rounds import (
@@ -13,7 +15,7 @@ from fedoperator.rounds import (
     absence,
     deadline,
     initial_model,
-    output_check,
+    output_status,
     privacy_budget,
     quarantine,
     queueing,
@@ -44,7 +46,7 @@ def build_events(
             found.append(Event(reason=score_warnings.REASON, message=text, warning=True))
     found.extend(_direction_events(spec, before, after))
     found.extend(queueing.list_events(spec, before, after))
-    found.extend(output_check.list_events(before, after))
+    found.extend(output_status.list_events(before, after))
     if before.output is not None and after.observed_generation != before.observed_generation:
         text = "the rounds have ended, so an edit can change only how spec.output is written"
         found.append(Event(reason="RoundsEnded", message=text))

@@ -9,10 +9,12 @@ import hashlib
 from collections.abc import Collection, Iterable
 
 from fedoperator.api.base import truncate_time
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import model_fetch, resident_pods, retry
+from fedoperator.rounds import model_fetch, retry
 from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import HUB
 from fedtrain.contract import Role
 
 
@@ -66,7 +68,7 @@ def find_orphan(context: Context, role: Role, number: int) -> TaskStatus | None:
     which = (
         role,
         number,
-        resident_pods.HUB,
+        HUB,
     )  # ignore participants that falsely report an aggregation
     attempts = [i.attempt for i in context.workloads if (i.role, i.round, i.participant) == which]
     return TaskStatus(state="Dropped", attempt=max(attempts)) if attempts else None

@@ -5,7 +5,8 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import parse_duration
-from fedoperator.api.round import FederatedRound, RoundStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.training import TrainingSpec
 from fedtrain.contract import Role, Stage
 

@@ -4,7 +4,7 @@ The task `init` is otherwise retried without limit, and each attempt holds all o
 GPUs. A participant's later tasks follow spec.retries and the quorum instead.
 """
 
-from fedoperator.api.round import TaskStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import initial_model, last_failure, retry
 from fedoperator.rounds.context import Context

@@ -10,7 +10,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from fedoperator.api.base import parse_duration
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import old_image, outages, retry
 from fedoperator.rounds.context import Context

@@ -10,7 +10,9 @@ from dataclasses import replace
 
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.field_types import SCRATCH_PATH
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common import pod_commands
 from fedoperator.rounds import (

@@ -3,7 +3,7 @@
 from collections.abc import Container
 from dataclasses import dataclass
 
-from fedoperator.api.round import TaskStatus
+from fedoperator.api.task_status import TaskStatus
 
 _LIMIT = 2048
 

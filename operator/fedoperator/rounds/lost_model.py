@@ -8,7 +8,8 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
 from fedoperator.api.base import truncate_time
-from fedoperator.api.round import FederatedRound, Rounds, TaskStatus
+from fedoperator.api.round import FederatedRound, Rounds
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import last_failure, retry
 from fedoperator.rounds.context import Context

@@ -2,8 +2,9 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import FineTuneStatus, RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import ParticipantValue, PersonalizedMetric, Spread
+from fedoperator.api.task_status import FineTuneStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import result_parsing, scoring, size_limit, status_text
 from fedtrain import contract

@@ -7,8 +7,9 @@ fetches the model itself and sets status.base beforehand, so only a cluster has 
 import re
 from collections.abc import Iterable
 
-from fedoperator.api.round import FederatedRound, FetchStatus, TaskStatus
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import FetchedModel
+from fedoperator.api.task_status import FetchStatus, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import retry
 from fedoperator.rounds.context import Context

@@ -13,9 +13,6 @@ STARTUP_GRACE = timedelta(seconds=30)
 """Time after which the operator reads the pods and events of a Job that is not ready. The status of
 a Job does not show that an image cannot be pulled or that a claim is missing."""
 
-NOT_ANSWERED = "the data owner has not answered this request"
-"""What the sites of all versions say about a task until its request has an answer."""
-
 SIDECAR_RUNS = "SidecarRuns"
 """Reason of a task whose own container has ended while an injected sidecar still runs."""
 
@@ -175,3 +172,29 @@ class Observed:
     reports_since: datetime | None = None
     watching_since: datetime | None = None
     sites: Mapping[str, SiteStatus] | None = None
+
+
+HUB = ""
+"""The hub's key in a mapping of Jobs; see `AttemptKey.resident` for the other keys."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResidentJob:
+    """A Job whose pods stay between rounds.
+
+    Attributes:
+        busy: its current task, if known.
+        idle: whether all of its tasks are known to be over.
+        retiring: whether it gets no further task.
+        expired: whether its idle pods still run 60 s after the hub told them to stop.
+    """
+
+    job: WorkloadStatus
+    busy: AttemptKey | None
+    idle: bool
+    retiring: bool
+    expired: bool
+
+    def is_usable(self, live: frozenset[AttemptKey]) -> bool:
+        """Whether the Job's current task still needs pods, or the Job can get another task."""
+        return self.busy in live if self.busy is not None else not (self.idle and self.retiring)

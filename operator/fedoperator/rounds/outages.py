@@ -7,7 +7,7 @@ the site after the deadline. If no such word arrives, the site counts as away.
 
 from datetime import datetime, timedelta
 
-from fedoperator.api.round import TaskStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import SITE_AWAY, UPLOADING, WorkloadState, WorkloadStatus
 

@@ -5,18 +5,14 @@ no model; a further one has the initial model. Round 1 waits for that. A problem
 blocks the training, whereas a doubt ends the check and stays in the status as a warning.
 """
 
-from collections.abc import Iterator
-from dataclasses import replace
 from datetime import timedelta
 
-from fedoperator.api.base import Condition
-from fedoperator.api.round import FederatedRound, Rounds, TaskStatus
-from fedoperator.api.status import TrainingStatus
-from fedoperator.rounds import exchange_setup, last_failure, retry, training_status
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.rounds import exchange_setup, last_failure, retry
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import VOLUME_CONFLICT, Failure, Problem
-from fedoperator.rounds.plan import Event
-from fedtrain.contract import OUTPUT_CHECKED, OUTPUT_FAULTS, OUTPUT_UNCHECKED, Role
+from fedoperator.rounds.observed import VOLUME_CONFLICT, Failure
+from fedtrain.contract import OUTPUT_FAULTS, OUTPUT_UNCHECKED, Role
 
 CONDITION = "OutputWarning"
 PATIENCE = timedelta(minutes=5)
@@ -25,7 +21,7 @@ RUNNING_TIME = timedelta(minutes=15)
 """How long it waits for a pod that runs, whose volume may hang."""
 
 _OVER_LIMIT = ("OOMKilled", "Evicted")
-_REMOVED = "Removed"
+REMOVED = "Removed"
 
 
 def advance(context: Context, before: FederatedRound, rnd: FederatedRound) -> FederatedRound:
@@ -35,7 +31,7 @@ def advance(context: Context, before: FederatedRound, rnd: FederatedRound) -> Fe
         return rnd
     if spec.output is None:
         if task is not None:
-            task = task.with_state("Dropped", _REMOVED, "spec.output was removed")
+            task = task.with_state("Dropped", REMOVED, "spec.output was removed")
         return rnd.with_status(output=task)
     if task is None:
         if before.status.phase != "Preparing":  # it began without an output, or before the check
@@ -68,7 +64,7 @@ def _continue_task(context: Context, task: TaskStatus, *, has_model: bool) -> Ta
         return task.replace(not_before=context.now + PATIENCE)
     if task.state == "Retrying":
         return _limit_retries(context, task)
-    if _has_found_problem(task):  # only another attempt can show that it is cured
+    if has_found_problem(task):  # only another attempt can show that it is cured
         return task
     if task.state == "Running":
         return _limit_run(context, task)
@@ -108,102 +104,27 @@ def _limit_run(context: Context, task: TaskStatus) -> TaskStatus:
 
 
 def _limit_retries(context: Context, task: TaskStatus) -> TaskStatus:
-    if _has_found_problem(task) and task.failures:  # only doubts use up spec.retries
+    if has_found_problem(task) and task.failures:  # only doubts use up spec.retries
         return task.replace(failures=0, not_before=context.now + retry.backoff(task.attempt))
     if task.reason == "BadTask":
         return _give_up(task, "fedtrain in its image is older than 0.6.0")
-    if _is_doubtful(task) and task.failures > context.spec.retries:
+    if is_doubtful(task) and task.failures > context.spec.retries:
         return _give_up(task, task.message or task.reason)
     return task
 
 
-def _is_doubtful(task: TaskStatus) -> bool:
+def is_doubtful(task: TaskStatus) -> bool:
     """Whether the last attempt failed in a way that may say nothing about the output."""
     reason = last_failure.read(task).reason
     return task.failure == Failure.COUNTED and reason not in _OVER_LIMIT
 
 
-def _has_found_problem(task: TaskStatus) -> bool:
+def has_found_problem(task: TaskStatus) -> bool:
     """Whether the last attempt that ended found a problem that is certain."""
     reason = last_failure.read(task).reason
-    return reason in _OVER_LIMIT or (reason in OUTPUT_FAULTS and not _is_doubtful(task))
+    return reason in _OVER_LIMIT or (reason in OUTPUT_FAULTS and not is_doubtful(task))
 
 
 def _give_up(task: TaskStatus, cause: str) -> TaskStatus:
     message = f"not checked, because {cause}"
     return task.with_state("Dropped", OUTPUT_UNCHECKED, message, not_before=None)
-
-
-def update_status(context: Context, status: TrainingStatus, rounds: Rounds) -> TrainingStatus:
-    """Add to the new status of the rounds what the check has found."""
-    if status.terminal or context.spec.output is None:
-        return status
-    newest = rounds[max(rounds)]
-    if is_pending(newest) and status.phase not in ("Blocked", "Suspended"):
-        status = _describe_wait(context, status, newest)
-    warning = _find_warning(context, rounds)
-    if warning is None:
-        return status
-    # An edit may have cured it, so from then on only the condition shows it.
-    if not status.reason and warning.observed_generation == context.training.generation:
-        status = status.replace(reason=warning.reason, message=warning.message)
-    return status.replace(conditions=[*status.conditions, warning])
-
-
-def _describe_wait(context: Context, status: TrainingStatus, rnd: FederatedRound) -> TrainingStatus:
-    task = rnd.status.output
-    assert task is not None, "the check is pending"
-    if (obstacle := _find_obstacle(context, task)) is not None:
-        problem = replace(obstacle, message=f"spec.output: {obstacle.message}")
-        return training_status.set_phase(context, status, "Blocked", problem)
-    if status.reason or not (rnd.status.is_over or task.reason):
-        return status
-    cause = f": {task.message}" if task.message else ""
-    problem = Problem(reason="CheckingOutput", message=f"checking spec.output{cause}")
-    phase = "Initialising" if status.phase == "Training" else status.phase
-    return training_status.set_phase(context, status, phase, problem)
-
-
-def _find_obstacle(context: Context, task: TaskStatus) -> Problem | None:
-    if _has_found_problem(task) and task.is_live:
-        failure = last_failure.read(task)
-        wait = f": {task.message}" if task.message else ""
-        return Problem(reason=failure.reason, message=f"{failure.message} (trying again{wait})")
-    if task.state == "Invited" and task.reason:
-        is_certain = task.reason == VOLUME_CONFLICT
-    else:
-        is_certain = not _is_doubtful(task)
-    if not is_certain:
-        return None
-    return training_status.find_obstacle(context.training, Role.OUTPUT, task)
-
-
-def _find_warning(context: Context, rounds: Rounds) -> Condition | None:
-    """The warning of the last attempt that ended. The status keeps it after round 0 is gone."""
-    old = _get_warning(context.training.status)
-    task = rounds[0].status.output if 0 in rounds else None
-    if task is None or task.is_open:
-        return old
-    if task.reason in (OUTPUT_CHECKED, _REMOVED):
-        return None
-    message = f"spec.output: {task.message}"[:2048]
-    if old is not None and (old.reason, old.message) == (task.reason, message):
-        return old
-    return Condition(
-        type=CONDITION,
-        status="True",
-        reason=task.reason,
-        message=message,
-        last_transition_time=context.now,
-        observed_generation=context.training.generation,
-    )
-
-
-def _get_warning(status: TrainingStatus) -> Condition | None:
-    return next((one for one in status.conditions if one.type == CONDITION), None)
-
-
-def list_events(before: TrainingStatus, after: TrainingStatus) -> Iterator[Event]:
-    old, new = _get_warning(before), _get_warning(after)
-    if new is not None and (old is None or old.reason != new.reason):
-        yield Event(reason=new.reason, message=new.message, warning=True)

@@ -4,7 +4,8 @@ This begins once a model is published, evaluated and certain to be the last. quo
 applies, but a failed fine-tuning does not fail the training.
 """
 
-from fedoperator.api.round import FederatedRound, FineTuneStatus, any_open
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import FineTuneStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds import early_stopping, evaluation
 from fedtrain.contract import Role

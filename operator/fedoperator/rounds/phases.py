@@ -5,16 +5,9 @@ With secure aggregation, a round also passes through Gathering and Opening, and 
 
 from functools import partial
 
-from fedoperator.api.round import (
-    Candidate,
-    FederatedRound,
-    Rounds,
-    RoundSpec,
-    RoundStatus,
-    TaskStatus,
-    any_open,
-    round_name,
-)
+from fedoperator.api.round import FederatedRound, Rounds, RoundSpec, round_name
+from fedoperator.api.round_status import Candidate, RoundStatus
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.rounds import (
     abandonment,
@@ -40,7 +33,7 @@ from fedoperator.rounds import (
     secagg,
     selection,
     size_limit,
-    training_status,
+    status_fields,
 )
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.quorum import QuorumState
@@ -223,13 +216,13 @@ def _summarize(training: Training, rnd: FederatedRound) -> FederatedRound:
     if done and not metrics:
         totals = result_parsing.mean_metrics(spec, status.evaluation) | scores
         metrics = size_limit.select_metrics(spec, totals, contract.METRICS_LIMIT)
-    score = training_status.format_score(training, metrics)
+    score = status_fields.format_score(training, metrics)
     return rnd.with_status(
         metrics=metrics,
         from_counts=sorted(scores.keys() & metrics.keys()),
         spread=status.spread or (metric_spread.compute(spec, status.evaluation) if done else {}),
-        accepted=training_status.format_accepted(status.participants),
-        shares=training_status.format_shares(status.participants),
+        accepted=status_fields.format_accepted(status.participants),
+        shares=status_fields.format_shares(status.participants),
         score=score,
         worst=metric_spread.format_worst(spec, score, status.evaluation),
         personalized=metric_spread.compare_fine_tuning(spec, status) if over else {},

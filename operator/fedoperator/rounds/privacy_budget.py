@@ -6,7 +6,9 @@ quorum.minimum participants have budget left, the training ends with the last pu
 """
 
 from fedoperator.api.privacy import Budget
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import Failure, Problem
 from fedtrain.contract import BUDGET_SPENT, Role, format_epsilon

@@ -8,7 +8,8 @@ so far, so the previous round is enough to begin the next.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import privacy_budget
 

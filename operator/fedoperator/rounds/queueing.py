@@ -6,8 +6,9 @@ pods would keep the quota for which the other participants wait, so a queue turn
 
 from collections.abc import Iterable, Iterator
 
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first
 from fedoperator.rounds import resident_pods

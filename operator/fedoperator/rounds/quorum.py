@@ -3,8 +3,9 @@
 import enum
 from collections.abc import Sequence
 
-from fedoperator.api.round import TaskStatus
-from fedoperator.api.training import Participant, Quorum
+from fedoperator.api.participant import Participant
+from fedoperator.api.participation import Quorum
+from fedoperator.api.task_status import TaskStatus
 
 
 class QuorumState(enum.Enum):

@@ -2,7 +2,9 @@
 
 from collections.abc import Container, Sequence
 
-from fedoperator.api.round import FederatedRound, RoundStatus, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds import privacy_budget, quarantine, quorum, retry, selection
 from fedoperator.rounds.context import Context
 

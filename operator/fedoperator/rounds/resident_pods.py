@@ -15,52 +15,29 @@ import hashlib
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from fedoperator.api.base import Model
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import personalization, privacy_unit
 from fedoperator.rounds.observed import (
+    HUB,
     AttemptKey,
     HubReport,
     Observed,
+    ResidentJob,
     WorkloadState,
     WorkloadStatus,
 )
 from fedoperator.rounds.workloads import JOB_TIME_LIMIT, Workload
 from fedtrain.contract import Role
 
-HUB = ""
-"""The hub's key in a mapping of Jobs; see `AttemptKey.resident` for the other keys."""
-
 RECONNECT_WINDOW = timedelta(seconds=30)
 """Time in which all resident pods connect to a new hub and report again."""
 
 SHUTDOWN_GRACE = timedelta(seconds=60)
 """Time from a training's end until the operator deletes its resident pods."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ResidentJob:
-    """A Job whose pods stay between rounds.
-
-    Attributes:
-        busy: its current task, if known.
-        idle: whether all of its tasks are known to be over.
-        retiring: whether it gets no further task.
-        expired: whether its idle pods still run 60 s after the hub told them to stop.
-    """
-
-    job: WorkloadStatus
-    busy: AttemptKey | None
-    idle: bool
-    retiring: bool
-    expired: bool
-
-    def is_usable(self, live: frozenset[AttemptKey]) -> bool:
-        """Whether the Job's current task still needs pods, or the Job can get another task."""
-        return self.busy in live if self.busy is not None else not (self.idle and self.retiring)
 
 
 def is_resident(spec: TrainingSpec, key: AttemptKey) -> bool:

@@ -7,13 +7,8 @@ from typing import Any, TypeVar
 
 from fedoperator.api.metric_names import normalize
 from fedoperator.api.privacy import Budget
-from fedoperator.api.round import (
-    AggregationStats,
-    Candidate,
-    Range,
-    ScoringStatus,
-    TaskStatus,
-)
+from fedoperator.api.round_status import AggregationStats, Candidate, Range
+from fedoperator.api.task_status import ScoringStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import size_limit
 from fedoperator.rounds.observed import Problem

@@ -4,15 +4,16 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from fedoperator.api.base import truncate_time
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.common.backoff import delay
+from fedoperator.rounds.context import MAX_BACKOFF
 from fedoperator.rounds.last_failure import LastFailure
 from fedoperator.rounds.observed import NODE_PRESSURE, Failure, Problem
 from fedtrain.contract import Role
 
 A = TypeVar("A", bound=TaskStatus)
 _INITIAL_BACKOFF = timedelta(seconds=2)
-MAX_BACKOFF = timedelta(minutes=5)
 
 PRESSURE_ATTEMPTS = 3
 """From this attempt on, a task that its node evicts is taken to be the cause of the shortage."""

@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from fedoperator.api.round import AggregationStats, FederatedRound, RoundStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import AggregationStats, RoundStatus
 from fedtrain.contract import REFERENCE_DIFFERS
 
 _MAX_NAMES = 5  # maximum number of participants that a warning names

@@ -7,7 +7,9 @@ counts, a task of the aggregator computes the scores. If it fails, the totals ar
 from collections.abc import Sequence
 
 from fedoperator.api.label_scores import LabelScores
-from fedoperator.api.round import FederatedRound, RoundStatus, ScoringStatus, TaskStatus, any_open
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import ScoringStatus, TaskStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first
 from fedtrain.contract import COUNTED_METRICS, Role

@@ -7,7 +7,9 @@ known to two of them, so one may be missing.
 
 from collections.abc import Container, Mapping, Sequence
 
-from fedoperator.api.round import FederatedRound, OpeningStatus, RoundStatus, any_open
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import OpeningStatus, any_open
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds import abandonment, result_parsing, retry
 from fedoperator.rounds.context import Context

@@ -5,7 +5,8 @@ minimum and deadline are the only parts of a training task that can change while
 the round records them. The operator itself always applies the current spec.quorum.
 """
 
-from fedoperator.api.round import FederatedRound, PinnedQuorum
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import PinnedQuorum
 from fedoperator.api.training import TrainingSpec
 
 

@@ -4,7 +4,7 @@ import hashlib
 import math
 from collections.abc import Iterable, Mapping
 
-from fedoperator.api.training import Selection
+from fedoperator.api.participation import Selection
 from fedoperator.rounds import quarantine
 
 _NOBODY: Mapping[str, int] = {}

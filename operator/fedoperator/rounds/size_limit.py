@@ -6,7 +6,8 @@ Its tasks share one budget for messages and one for metrics; the receipts keep a
 from collections.abc import Mapping
 from typing import TypeVar
 
-from fedoperator.api.round import FederatedRound, FineTuneStatus, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import FineTuneStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedtrain import contract
 from fedtrain.contract import Role

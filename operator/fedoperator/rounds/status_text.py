@@ -7,7 +7,9 @@ from dataclasses import dataclass
 
 from fedoperator.api.status import TrainingStatus
 from fedoperator.common.formatting import pluralize
-from fedoperator.rounds.observed import NOT_ANSWERED
+
+NOT_ANSWERED = "the data owner has not answered this request"
+"""What the sites of all versions say about a task until its request has an answer."""
 
 _SUCCEEDED = "Succeeded"
 

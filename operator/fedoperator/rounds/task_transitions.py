@@ -1,6 +1,6 @@
 """Changes a task between its attempts: drops, suspends, resumes or retries it."""
 
-from fedoperator.api.round import TaskStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds import evaluation, gpu_failures, initial_model, retry
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure

@@ -3,7 +3,8 @@
 from datetime import datetime
 
 from fedoperator.api import trainer
-from fedoperator.api.round import Accelerators, FederatedRound, RoundStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import Accelerators, RoundStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.rounds.context import Context
 from fedtrain.contract import Role

@@ -4,7 +4,7 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Self
 
-from fedoperator.api.round import RoundStatus
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Training
 from fedoperator.rounds import evaluation

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Self
 
-from fedoperator.api.consent import MEMBERS_LIMIT, RequestContext
+from fedoperator.api.consent import MEMBERS_LIMIT
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.api.training import TrainingSpec
 
 _SHARED_NOISE_VERSION = 3

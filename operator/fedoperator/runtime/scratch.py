@@ -8,7 +8,8 @@ is continued without the option keeps its ledger and a key holder's record of op
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from fedoperator.api.training import Scratch, TrainingSpec
+from fedoperator.api.participant import Scratch
+from fedoperator.api.training import TrainingSpec
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
 

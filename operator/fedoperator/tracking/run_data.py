@@ -11,8 +11,9 @@ from typing import Any, Literal
 
 from pydantic.alias_generators import to_camel
 
-from fedoperator.api import round as round_api
-from fedoperator.api.round import FederatedRound, TaskStatus
+from fedoperator.api import task_status
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import immutability
 from fedoperator.common.formatting import seconds_between, truncate
@@ -146,7 +147,7 @@ def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, f
         yield "round/seconds", seconds
     states = Counter(p.state for p in status.participants)
     yield from _add_prefix(
-        "round", {state.lower(): float(states[state]) for state in round_api.LOST}
+        "round", {state.lower(): float(states[state]) for state in task_status.LOST}
     )
     yield "round/accepted", float(len(accepted))
     if not spec.shares_noise:

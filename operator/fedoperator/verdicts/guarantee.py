@@ -10,7 +10,8 @@ import math
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from fedoperator.api.consent import Permissions, RequestContext
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.api.guarantee import Exposure, GuaranteeStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec

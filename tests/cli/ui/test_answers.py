@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from fedoperator.api import recipe
-from fedoperator.api.consent import CheckReport, ConsentSpec, MetricsFilter
+from fedoperator.api.consent import ConsentSpec, MetricsFilter
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import choices

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.api.consent import CheckReport
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.common.errors import FieldError
 from fedoperator.sites.records.audit import log
 from tests.support.sites.offers import NOW, PINNED

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.api.consent import Person
+from fedoperator.api.consent_settings import Person
 from fedoperator.sites.records.trial import findings
 from fedoperator.sites.records.trial.released_notes import convert
 from fedtrain.privacy import accounting

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
+from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.cli import main
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.check.checks import Checks

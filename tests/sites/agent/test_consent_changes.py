@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.api import recipe
-from fedoperator.api.consent import ConsentSpec, Permissions
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent.consent.file_store import FileConsentStore

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fedoperator.api.consent import MetricsFilter, RequestContext
+from fedoperator.api.consent import MetricsFilter
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.cli import main
 from fedoperator.common.errors import FieldError
 from fedoperator.owner import actions as ui

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from fedoperator.api import recipe
-from fedoperator.api.consent import CheckReport, ConsentSpec, SiteSettings
-from fedoperator.api.training import Security
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import CheckReport
+from fedoperator.api.security import Security
 from fedoperator.cli import main
 from fedoperator.owner.form import request_form
 from fedoperator.protocol.offers import Offer

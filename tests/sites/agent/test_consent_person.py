@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from fedoperator.api import recipe
-from fedoperator.api.consent import Person, SiteSettings
+from fedoperator.api.consent_settings import Person, SiteSettings
+from fedoperator.api.security import Security
 from fedoperator.api.trainer import EnvVar
-from fedoperator.api.training import Security
 from fedoperator.cli import main
 from fedoperator.owner.form import request_form
 from fedoperator.protocol.offers import Offer

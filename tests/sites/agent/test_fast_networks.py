@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.kube import errors
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.cli import main
 from fedoperator.client.kube import KubeClient
 from fedoperator.owner.cluster_site import ClusterSite

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from benchmarks.harness.coordinator import receipt_of
-from fedoperator.api.consent import ConsentSpec, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.protocol.offers import Offer

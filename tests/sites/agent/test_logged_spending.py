@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.cli.main import main
 from fedoperator.owner.folder_site import FolderSite
 from fedoperator.owner.page import privacy as privacy_section

@@ -9,7 +9,7 @@ from typing import get_args
 
 import pytest
 
-from fedoperator.api.consent import NetworkReport, RequestContext
+from fedoperator.api.consent_status import NetworkReport, RequestContext
 from fedoperator.owner.form import request_form
 from fedoperator.owner.page import terms
 from fedoperator.sites.agent.network import probe

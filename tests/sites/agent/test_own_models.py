@@ -10,8 +10,8 @@ import pytest
 from safetensors.numpy import load_file
 
 from benchmarks.harness.coordinator import until
-from fedoperator.api.consent import SiteSettings
-from fedoperator.api.training import Scratch
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.participant import Scratch
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.results import figures
 from fedoperator.sites.records.results import final_models

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
-from fedoperator.api.training import Security
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.security import Security
 from fedoperator.resources import jobs
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedtrain.contract import Role

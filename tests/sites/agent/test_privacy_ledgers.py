@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import ConsentSpec, SiteSettings
-from fedoperator.api.training import Security
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.security import Security
 from fedoperator.cli import main
 from fedoperator.resources import jobs
 from fedoperator.runtime.run_directory import RunDir

@@ -17,10 +17,11 @@ from safetensors.numpy import load_file
 
 from benchmarks.harness.coordinator import Coordinator, receipt_of, until
 from benchmarks.harness.relay import Relay
-from fedoperator.api.consent import ConsentSpec, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.participant import Scratch
 from fedoperator.api.recipe import build_command
 from fedoperator.api.recipe_columns import ColumnRoles
-from fedoperator.api.training import Scratch
 from fedoperator.cli import main
 from fedoperator.owner.state import outcomes
 from fedoperator.protocol import notices

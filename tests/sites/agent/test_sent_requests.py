@@ -10,7 +10,8 @@ import yaml
 
 from benchmarks.harness.coordinator import Coordinator, coordinating, until
 from benchmarks.harness.relay import Recorder
-from fedoperator.api.consent import ConsentSpec, MetricsFilter, SiteSettings
+from fedoperator.api.consent import ConsentSpec, MetricsFilter
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from tests.support.sites.agent import SCRIPT, Agent, over, reason
 from tests.support.sites.http_proxy import http_proxy, refuse_like_a_firewall

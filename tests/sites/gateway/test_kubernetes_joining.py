@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.harness.coordinator import until
-from fedoperator.api.consent import RequestContext
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.cli import main
 from fedoperator.client.kube import KubeClient
 from fedoperator.owner import proposed_roster

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.api.consent import CheckReport, RequestContext
+from fedoperator.api.consent_status import CheckReport, RequestContext
 from fedoperator.sites.records.audit import log
 from tests.support import browser
 from tests.support.browser import Reader

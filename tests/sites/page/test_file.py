@@ -3,7 +3,7 @@
 import pytest
 
 from benchmarks.harness.coordinator import until
-from fedoperator.api.consent import CheckReport
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.owner.page import document
 from fedoperator.owner.state.reader import FolderReader
 from fedoperator.rounds.observed import WorkloadStatus

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from fedoperator.api.consent import RequestContext
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.owner.page import terms
 from fedoperator.owner.state.reader import FolderReader
 from fedoperator.sites.records.audit import log

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import CheckReport
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.cli.main import main
 from fedoperator.owner.page import outcomes
 from fedoperator.owner.state import audit

@@ -6,20 +6,15 @@ from dataclasses import replace
 from typing import Any
 
 from fedoperator.api.base import GlobalModel
-from fedoperator.api.round import (
-    Candidate,
-    FederatedRound,
-    OpeningStatus,
-    RoundSpec,
-    RoundStatus,
-    ScoringStatus,
-    TaskStatus,
-)
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.round_status import Candidate, RoundStatus
 from fedoperator.api.status import EarlierTraining
+from fedoperator.api.task_status import OpeningStatus, ScoringStatus, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.resources import jobs
 from fedoperator.rounds import resident_pods
-from fedoperator.rounds.workloads import Workload, build_workload
+from fedoperator.rounds.building import build_workload
+from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 
 Object = dict[str, Any]

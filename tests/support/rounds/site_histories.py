@@ -27,7 +27,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from fedoperator.api.round import RoundStatus, TaskStatus
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.observed import AttemptKey
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import START, a_training, sealed

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.resources.task_result import TaskResult

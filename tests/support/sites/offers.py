@@ -4,7 +4,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from fedoperator.api.consent import ConsentSpec, HubBaseModel
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import HubBaseModel
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.protocol.offers import Offer
 from fedoperator.sites.records.consent.coverage import Consent, build_request

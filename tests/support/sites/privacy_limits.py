@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir

@@ -7,8 +7,10 @@ from fedoperator.api import (
     VERSION,
     allowlist,
     consent,
+    consent_status,
     openapi,
     round,
+    round_status,
     site,
     status,
     training,
@@ -88,7 +90,7 @@ def round_crd() -> Schema:
     spec["x-kubernetes-validations"] = [
         {"rule": "self == oldSelf", "message": "cannot change once the round has begun"}
     ]
-    root = _root_schema(round.__doc__, spec, round.RoundStatus)
+    root = _root_schema(round.__doc__, spec, round_status.RoundStatus)
     return _build_crd(round.KIND, round.PLURAL, "fedr", root, _ROUND_COLUMNS)
 
 
@@ -100,7 +102,7 @@ def site_crd() -> Schema:
 
 def consent_crd() -> Schema:
     spec = openapi.consent_schema()
-    root = _root_schema(consent.ConsentSpec.__doc__, spec, consent.ConsentStatus)
+    root = _root_schema(consent.ConsentSpec.__doc__, spec, consent_status.ConsentStatus)
     del root["required"]  # a consent has no spec until the data owner answers
     return _build_crd(consent.KIND, consent.PLURAL, "fedc", root, _CONSENT_COLUMNS)
 

@@ -14,10 +14,11 @@ import pydantic_core
 from fedoperator.api import API_VERSION, consent, openapi, recipe_fine_tuning, round, site
 from fedoperator.api.base import Model, parse_duration
 from fedoperator.api.field_types import SHARED_MEMORY_PATH
+from fedoperator.api.participant import Participant
 from fedoperator.api.pod_metadata import check_keys
 from fedoperator.api.recipe import Recipe
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.api.training import KIND, Participant, TrainingSpec
+from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import (
     cross_field,
     immutability,

@@ -16,8 +16,10 @@ from prometheus_client.registry import Collector
 
 from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.baseline_status import COLUMNS, Baselines
-from fedoperator.api.round import AggregationStats, FederatedRound, Range, TaskState, TaskStatus
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import AggregationStats, Range
 from fedoperator.api.status import Phase, TrainingStatus
+from fedoperator.api.task_status import TaskState, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING_METRICS
 from fedoperator.controller.work_queue import Key

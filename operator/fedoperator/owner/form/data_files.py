@@ -12,7 +12,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec, RequestContext
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.file_stamps import read_stamp
 from fedoperator.common.formatting import join_names, truncate
 from fedoperator.sites.records.consent import layout

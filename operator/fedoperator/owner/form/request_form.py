@@ -12,13 +12,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 from fedoperator.api.base import check_name
-from fedoperator.api.consent import (
-    DEFAULT_LEDGER,
-    ConsentSpec,
-    Permissions,
-    RequestContext,
-    SiteSettings,
-)
+from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.errors import FieldError, OptionError, UsageError
 from fedoperator.owner import choices
 from fedoperator.owner.form import data_files

@@ -2,7 +2,7 @@
 
 from datetime import timedelta
 
-from fedoperator.api.consent import SiteActivity
+from fedoperator.api.consent_status import SiteActivity
 from fedoperator.common.formatting import pluralize
 from fedoperator.owner.page import terms
 from fedoperator.owner.page.values import Running, SitePage

@@ -4,7 +4,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fedoperator.api.consent import NetworkReport, Permissions, RequestContext
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_status import NetworkReport, RequestContext
 from fedoperator.common.formatting import join_names, pluralize
 from fedoperator.owner.page.values import Sent, Spending
 from fedoperator.report import widgets

@@ -5,13 +5,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from fedoperator.api.consent import (
-    DEFAULT_LEDGER,
-    MissingTraining,
-    Permissions,
-    RequestContext,
-    SiteActivity,
-)
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_status import MissingTraining, RequestContext, SiteActivity
 from fedoperator.api.guarantee import Exposure
 from fedoperator.report.forms import RequestForm
 from fedoperator.sites.records.consent.change import Change

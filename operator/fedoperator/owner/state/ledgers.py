@@ -5,7 +5,8 @@ from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
-from fedoperator.api.consent import MissingTraining, Permissions
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_status import MissingTraining
 from fedoperator.api.guarantee import Exposure
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError

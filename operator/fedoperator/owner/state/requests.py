@@ -9,13 +9,10 @@ from pathlib import Path
 
 import pydantic
 
-from fedoperator.api.consent import (
-    DEFAULT_LEDGER,
-    ConsentSpec,
-    Permissions,
-    RequestContext,
-    SiteSettings,
-)
+from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.owner import proposed_roster, summary

@@ -4,11 +4,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from fedoperator.api import fast_network
-from fedoperator.api.consent import Blocker, SiteTrainer
+from fedoperator.api.consent_settings import SiteTrainer
+from fedoperator.api.consent_status import Blocker
 from fedoperator.api.pod_defaults import BUILT_IN, CHART_KEY, PodDefaults
+from fedoperator.api.security import Security
 from fedoperator.api.status import PinnedDefaults
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.api.training import Security, Training
+from fedoperator.api.training import Training
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from fedoperator.api.activity import MAX_TASKS, TaskActivity
 from fedoperator.api.base import truncate_time
-from fedoperator.api.consent import SiteActivity
+from fedoperator.api.consent_status import SiteActivity
 from fedoperator.common import escape
 from fedoperator.kube import errors
 from fedoperator.protocol.offers import Offer

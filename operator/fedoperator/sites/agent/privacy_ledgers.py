@@ -11,7 +11,9 @@ import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
-from fedoperator.api.consent import DEFAULT_LEDGER, Blocker, MissingTraining, SiteSettings
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import Blocker, MissingTraining
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir

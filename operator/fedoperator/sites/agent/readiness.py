@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from fedoperator.api.consent import Blocker
+from fedoperator.api.consent_status import Blocker
 from fedoperator.common import backoff
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer

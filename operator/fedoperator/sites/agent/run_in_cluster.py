@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from fedoperator.api import pod_defaults
 from fedoperator.api.base import parse_duration
-from fedoperator.api.training import Security
+from fedoperator.api.security import Security
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.runtime.run_directory import RunDir

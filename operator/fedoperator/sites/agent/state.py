@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from fedoperator.api.consent import Blocker
+from fedoperator.api.consent_status import Blocker
 from fedoperator.common import escape
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.notices import TrainingNotice

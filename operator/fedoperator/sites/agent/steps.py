@@ -7,7 +7,7 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from fedoperator.api.consent import Blocker
+from fedoperator.api.consent_status import Blocker
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer, Progress, extract_unsigned

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import pydantic
 
-from fedoperator.api.consent import SiteActivity
+from fedoperator.api.consent_status import SiteActivity
 from fedoperator.common.files import write_atomic
 from fedoperator.runtime.run_directory import RunDir
 

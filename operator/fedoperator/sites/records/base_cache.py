@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.api.consent import HubBaseModel
+from fedoperator.api.consent_permissions import HubBaseModel
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites import base_model_files
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pydantic
 
-from fedoperator.api.consent import Blocker
+from fedoperator.api.consent_status import Blocker
 from fedoperator.common.files import write_atomic
 from fedoperator.protocol.offers import Offer
 

@@ -4,8 +4,9 @@ import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from fedoperator.api.participant import Participant
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.training import Participant, Training, TrainingSpec
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.client.kube import Document
 from fedoperator.client.volumes import saved_settings
 from fedoperator.common.formatting import join_first

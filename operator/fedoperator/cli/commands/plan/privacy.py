@@ -13,7 +13,7 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
-from fedoperator.rounds import selection, workloads
+from fedoperator.rounds import building, selection
 from fedoperator.runtime import roster_terms
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.verdicts import guarantee
@@ -61,7 +61,7 @@ def plan_local_steps(
     """The DP-SGD noise and step count for a participant with --patients people."""
     if options.patients is None:
         return None
-    budget = workloads.budget_settings(spec)
+    budget = building.budget_settings(spec)
     if budget is None:
         raise UsageError("--patients needs a privacy budget; add spec.privacy.budget to the file")
     if spec.shares_noise:
@@ -106,7 +106,7 @@ def read_roster(spec: TrainingSpec, file: Path | None) -> RosterTerms | None:
 
 def compare_noise(spec: TrainingSpec, terms: RosterTerms | None) -> Comparison | None:
     """Both kinds of noise, or None if the training could not share its noise."""
-    budget, updates = workloads.budget_settings(spec), len(spec.participants)
+    budget, updates = building.budget_settings(spec), len(spec.participants)
     if budget is None or spec.only_evaluates or updates < MIN_QUORUM:
         return None
     minimum = updates

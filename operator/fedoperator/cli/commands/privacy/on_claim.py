@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from fedoperator.api.pod_defaults import BUILT_IN
-from fedoperator.api.training import Security
+from fedoperator.api.security import Security
 from fedoperator.client import training_reader
 from fedoperator.client.installation import find_installation
 from fedoperator.client.kube import Document, KubeClient

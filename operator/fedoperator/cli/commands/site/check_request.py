@@ -7,7 +7,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
+from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.cli import site_flags
 from fedoperator.cli.commands import consent as consent_command
 from fedoperator.client.kube import KubeClient

@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
+from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer

@@ -14,7 +14,8 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from fedoperator.api.base import parse_duration
-from fedoperator.api.consent import CheckReport, CheckRequest, ConsentSpec
+from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.common import escape
 from fedoperator.common.formatting import format_bytes, format_duration, truncate
 from fedoperator.kube import errors

@@ -6,13 +6,9 @@ from datetime import datetime
 from pathlib import Path
 from typing import Protocol
 
-from fedoperator.api.consent import (
-    Blocker,
-    CheckRequest,
-    NetworkReport,
-    RequestContext,
-    SiteSettings,
-)
+from fedoperator.api.consent import CheckRequest
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import Blocker, NetworkReport, RequestContext
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.sites.agent import privacy_ledgers

@@ -7,16 +7,9 @@ from functools import partial
 
 from fedoperator.api import API_VERSION
 from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
-from fedoperator.api.consent import (
-    KIND,
-    Blocker,
-    CheckRequest,
-    ConsentSpec,
-    ConsentStatus,
-    NetworkReport,
-    RequestContext,
-    SiteSettings,
-)
+from fedoperator.api.consent import KIND, CheckRequest, ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import Blocker, ConsentStatus, NetworkReport, RequestContext
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources.metadata import Object, is_deleting

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from fedoperator.api.consent import RequestContext
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common import escape
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer

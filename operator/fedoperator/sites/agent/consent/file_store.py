@@ -11,15 +11,10 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
-from fedoperator.api.consent import (
-    NO_ROSTER,
-    Blocker,
-    CheckRequest,
-    ConsentSpec,
-    Permissions,
-    RequestContext,
-    SiteSettings,
-)
+from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import NO_ROSTER, Blocker, RequestContext
 from fedoperator.api.site import OWNER_FIELDS
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError

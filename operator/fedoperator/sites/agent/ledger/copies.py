@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
-from fedoperator.api.consent import DEFAULT_LEDGER, SiteSettings
+from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.common import files
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED

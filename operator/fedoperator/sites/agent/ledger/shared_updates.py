@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from fedoperator.api.consent import Blocker
+from fedoperator.api.consent_status import Blocker
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.agent.ledger import charges

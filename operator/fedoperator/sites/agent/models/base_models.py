@@ -10,7 +10,7 @@ import shutil
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from fedoperator.api.consent import HubBaseModel
+from fedoperator.api.consent_permissions import HubBaseModel
 from fedoperator.protocol.chunks import is_base_file
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.runtime.run_directory import RunDir

@@ -9,7 +9,7 @@ import logging
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 
-from fedoperator.api.consent import NetworkReport
+from fedoperator.api.consent_status import NetworkReport
 from fedoperator.common.formatting import format_duration, truncate
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api.baseline_status import COLUMNS
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.recipe import build_command
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.offers import Offer

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.common import backoff, escape
 from fedoperator.common.formatting import format_bytes
 from fedoperator.protocol.notices import IDLE_PHASES, ResultReport, TrainingNotice, TrainingResult

@@ -4,13 +4,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fedoperator.api.adapters import BaseCopy
-from fedoperator.api.consent import SiteSettings
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.security import Security
 from fedoperator.api.status import FetchedModel, TrainingStatus
 from fedoperator.api.trainer import EnvVar, TrainerFields
-from fedoperator.api.training import Security, Training, TrainingSpec
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import pod_settings
-from fedoperator.rounds.workloads import W, Workload, restrict_workload
+from fedoperator.rounds.building import restrict_workload
+from fedoperator.rounds.workloads import W, Workload
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedoperator.sites.agent.chart_settings import ChartSettings

@@ -5,7 +5,8 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from fedoperator.api.consent import ConsentSpec, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.common.formatting import pluralize
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.audit.log import Entry

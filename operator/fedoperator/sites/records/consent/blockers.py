@@ -5,8 +5,8 @@ import enum
 import re
 from collections.abc import Iterable, Sequence
 
-from fedoperator.api.consent import BLOCKERS_LIMIT, Blocker, ConsentStatus, MissingTraining
-from fedoperator.rounds.observed import NOT_ANSWERED
+from fedoperator.api.consent_status import BLOCKERS_LIMIT, Blocker, ConsentStatus, MissingTraining
+from fedoperator.rounds.status_text import NOT_ANSWERED
 
 _TEXT_LIMIT = 2000
 

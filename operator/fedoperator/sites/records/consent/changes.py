@@ -6,7 +6,9 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec, HubBaseModel, Permissions, RequestContext
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import HubBaseModel, Permissions
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.sites.records.consent import (

@@ -14,20 +14,16 @@ from typing import Any, Self, get_args
 import pydantic
 
 from fedoperator.api import API_VERSION, accelerators, openapi
-from fedoperator.api.consent import (
-    BLOCKERS_LIMIT,
-    KIND,
-    Blocker,
-    ConsentSpec,
-    ConsentStatus,
+from fedoperator.api.consent import KIND, ConsentSpec
+from fedoperator.api.consent_permissions import (
     HubBaseModel,
     Permissions,
     RoleName,
-    SentCounters,
     SharedNoise,
     TaskLimits,
     TensorNames,
 )
+from fedoperator.api.consent_status import BLOCKERS_LIMIT, Blocker, ConsentStatus, SentCounters
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.privacy import Budget
 from fedoperator.api.trainer import Resources, TrainerFields, processes_per_node

@@ -4,7 +4,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from fedoperator.api.consent import AllowedTraining, ConsentSpec, RequestContext, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import AllowedTraining, RequestContext
 from fedoperator.sites.records.consent import specs
 from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import DATA_ENV

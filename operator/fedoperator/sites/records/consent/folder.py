@@ -6,7 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec, Permissions
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.records.consent import yaml_file

@@ -5,7 +5,8 @@ from collections.abc import Sequence
 import pydantic
 
 from fedoperator.api import recipe_labels
-from fedoperator.api.consent import ConsentSpec, RequestContext
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.api.recipe_columns import ColumnRoles, describe_groups
 from fedoperator.api.validation.messages import closest_match
 from fedoperator.common.errors import OptionError, UsageError

@@ -1,6 +1,6 @@
 """Words the verdict of the network check for the owner of the data."""
 
-from fedoperator.api.consent import NetworkReport
+from fedoperator.api.consent_status import NetworkReport
 
 _TEXTS = {
     "Enforced": (

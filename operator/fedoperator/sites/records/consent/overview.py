@@ -4,7 +4,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Self
 
-from fedoperator.api.consent import ConsentSpec, Permissions, RequestContext
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.formatting import join_names
 from fedoperator.sites.records.consent import layout, recipe_text
 from fedoperator.sites.records.consent.coverage import Consent

@@ -4,7 +4,10 @@ from collections.abc import Iterator
 
 import pydantic
 
-from fedoperator.api.consent import ConsentSpec, Permissions, Person, RequestContext
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import Person
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.layout import Row, format_rows, quote

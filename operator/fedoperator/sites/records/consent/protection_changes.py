@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
-from fedoperator.api.consent import ConsentSpec, Permissions, TensorNames
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions, TensorNames
 from fedoperator.api.privacy import Budget
 from fedoperator.common.formatting import join_first, truncate
 from fedoperator.sites.records.consent.change import Change

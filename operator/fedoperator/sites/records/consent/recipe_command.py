@@ -7,7 +7,9 @@ from collections.abc import Iterator
 import pydantic
 
 from fedoperator.api import recipe_labels
-from fedoperator.api.consent import ConsentSpec, Permissions, Person, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import Person, SiteSettings
 from fedoperator.api.recipe_columns import ColumnRoles
 from fedoperator.api.recipe_command import RecipeCommand as RecipeCommand
 from fedoperator.api.trainer import TrainerFields

@@ -2,7 +2,9 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from fedoperator.api.consent import ConsentSpec, Permissions, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.common.formatting import join_first, pluralize, truncate
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.layout import Row, quote, quote_all

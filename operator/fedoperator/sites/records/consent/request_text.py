@@ -7,14 +7,10 @@ command cannot push them off the screen.
 from collections.abc import Iterator, Mapping
 
 from fedoperator.api import fast_network
-from fedoperator.api.consent import (
-    DEFAULT_LEDGER,
-    ConsentSpec,
-    Permissions,
-    RequestContext,
-    SiteSettings,
-    TaskLimits,
-)
+from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
+from fedoperator.api.consent_permissions import Permissions, TaskLimits
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.formatting import format_bytes, join_first, pluralize
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.sites.records.consent import (

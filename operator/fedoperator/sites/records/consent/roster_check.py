@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.api.consent import NO_ROSTER, RequestContext
+from fedoperator.api.consent_status import NO_ROSTER, RequestContext
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime import roster_terms

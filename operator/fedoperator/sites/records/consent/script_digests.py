@@ -16,7 +16,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from fedoperator.api.consent import SCRIPTS_LIMIT, Blocker, Permissions, SiteSettings
+from fedoperator.api.consent_permissions import SCRIPTS_LIMIT, Permissions
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import Blocker
 from fedoperator.common.files import open_regular
 from fedoperator.common.formatting import truncate
 from fedoperator.sites.records.consent import blockers

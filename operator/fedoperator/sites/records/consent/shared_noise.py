@@ -6,7 +6,8 @@ can tell the coordinator why, whereas a trainer's messages stay at the site.
 
 from collections.abc import Iterator
 
-from fedoperator.api.consent import Permissions, RequestContext, SharedNoise
+from fedoperator.api.consent_permissions import Permissions, SharedNoise
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.api.privacy import Budget
 from fedoperator.common.formatting import pluralize
 from fedoperator.runtime.roster_terms import RosterTerms

@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator
 
-from fedoperator.api.consent import Blocker, ConsentSpec, RequestContext, ShownRequest
+from fedoperator.api.consent import ConsentSpec, ShownRequest
+from fedoperator.api.consent_status import Blocker, RequestContext
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent

@@ -4,7 +4,10 @@ import os
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec, Permissions, RequestContext, SiteSettings
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.errors import OptionError, UsageError
 from fedoperator.sites.records.consent import script_digests, shown_request
 from fedoperator.sites.records.consent.coverage import Consent

@@ -5,7 +5,8 @@ import shlex
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec, ConsentStatus
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_status import ConsentStatus
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError, UsageError
 from fedoperator.common.files import open_regular, write_atomic

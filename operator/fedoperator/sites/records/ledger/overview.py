@@ -1,6 +1,6 @@
 """Says what a site's privacy ledgers have spent, and what they lack."""
 
-from fedoperator.api.consent import LEDGERS_LIMIT
+from fedoperator.api.consent_status import LEDGERS_LIMIT
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.ledger import location, logged_spending
 from fedoperator.sites.records.ledger.location import Location

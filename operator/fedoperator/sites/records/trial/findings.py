@@ -3,7 +3,9 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from fedoperator.api.consent import CheckReport, Permissions, Person
+from fedoperator.api.consent_permissions import Permissions
+from fedoperator.api.consent_settings import Person
+from fedoperator.api.consent_status import CheckReport
 from fedoperator.common import escape
 from fedoperator.common.formatting import format_bytes, format_duration, pluralize
 from fedoperator.sites.records.consent.layout import Row, quote

@@ -1,0 +1,74 @@
+"""The settings for who takes part in a round, how many must report, and what each one weighs."""
+
+from datetime import timedelta
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from fedoperator.api.base import MAX_SAFE_INTEGER, Duration, Model, Rule, parse_duration
+
+Seed = Annotated[int, Field(ge=-MAX_SAFE_INTEGER, le=MAX_SAFE_INTEGER)]
+
+
+class Selection(Model):
+    """A random subset of the participants in each round, reproducible from the seed."""
+
+    fraction: Annotated[float, Field(gt=0, le=1)] = 1.0
+    """Share of the participants that a round invites, rounded up."""
+
+    minimum: Annotated[int, Field(ge=1, le=1000)] = 1
+    """Smallest number of invited participants, even if `fraction` gives a smaller number."""
+
+    seed: Seed = 0
+    """Seed of the random selection of participants."""
+
+
+class Quorum(Model):
+    """How many updates a round needs, how long it waits, and what happens if too few arrive."""
+
+    rules = (
+        Rule(
+            field="deadline",
+            cel="!has(self.deadline) || self.deadline.matches('[1-9]')",
+            check=lambda quorum: (
+                quorum.deadline is None or parse_duration(quorum.deadline) > timedelta()
+            ),
+            message="{0} is zero; use 1s or more, or leave it out to wait for all participants",
+            values=("self.deadline",),
+        ),
+    )
+
+    minimum: Annotated[int, Field(ge=1, le=1000)] = 1
+    """Number of updates that a round needs to produce a global model."""
+
+    deadline: Duration | None = None
+    """Time limit for each participant in a round. It starts when all of the participant's pods are
+    ready, so time in a queue does not count."""
+
+    on_miss: Literal["Retry", "Fail"] = "Retry"
+    """What happens if too few participants report. Retry: the operator keeps the reported updates
+    and invites the failed participants again, with as many new participants as the quorum lacks.
+    Fail: the training fails."""
+
+
+class Quarantine(Model):
+    """Stop inviting participants that fail in several rounds in a row. If a round has too few
+    participants outside quarantine, it also invites those whose quarantine ends first."""
+
+    after: Annotated[int, Field(ge=0, le=1000)] = 3
+    """Number of consecutive failed rounds after which a participant is quarantined, or 0 for never.
+    A round counts if the participant failed, missed the deadline, or had its update rejected."""
+
+    rounds: Annotated[int, Field(ge=1, le=10000)] = 5
+    """Number of rounds that a quarantine lasts. If the participant fails again afterwards, the next
+    quarantine starts immediately; an accepted update resets its count of failures."""
+
+
+class Weight(Model):
+    """How much a participant's update counts in the mean of the updates."""
+
+    by: Literal["Samples", "Tokens", "Uniform"] = "Samples"
+    """What an update is weighted by: the samples or tokens that the script reports, or Uniform."""
+
+    max: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)] | None = None
+    """Largest weight of a participant, in the unit of `by`."""

@@ -1,0 +1,62 @@
+"""spec.security: the users and groups as which a training's pods run."""
+
+from typing import Annotated
+
+from pydantic import Field, model_serializer
+from pydantic.alias_generators import to_camel
+
+from fedoperator.api.base import Model, Rule
+from fedoperator.api.status import AssignedBy
+
+Id = Annotated[int, Field(ge=1, le=2**31 - 1, title="user or group id other than root's")]
+
+
+_DEFAULT_ID = 65532
+_IDS = ("run_as_user", "run_as_group", "fs_group")
+
+
+class Security(Model):
+    """User and groups of all pods of a training."""
+
+    rules = (
+        Rule(
+            field="assignedBy",
+            cel="!has(self.assignedBy) || self.assignedBy == 'Spec' || "
+            + " && ".join(
+                f"(!has(self.{name}) || self.{name} == {_DEFAULT_ID})"
+                for name in map(to_camel, _IDS)
+            ),
+            check=lambda given: (
+                given.assigned_by != "Platform"
+                or all(getattr(given, name) in (None, _DEFAULT_ID) for name in _IDS)
+            ),
+            message="Platform ignores runAsUser, runAsGroup and fsGroup; remove them, or use Spec",
+        ),
+    )
+
+    assigned_by: AssignedBy | None = None
+    """Platform: the pods name no user or group, as OpenShift requires, and the other fields are
+    ignored. Spec: the other fields apply. Default: Spec if you change one of them, and otherwise
+    the chart's trainingPods.securityAssignedBy."""
+
+    run_as_user: Id | None = _DEFAULT_ID
+    """User ID of the processes. null leaves an ID to the platform, but `kubectl apply` drops nulls,
+    so prefer assignedBy."""
+
+    run_as_group: Id | None = _DEFAULT_ID
+    """Group ID of the processes."""
+
+    fs_group: Id | None = _DEFAULT_ID
+    """Group ID of the files on volumes."""
+
+    @property
+    def ids(self) -> dict[str, int]:
+        """The IDs that pods name, as fields of their security context."""
+        names = () if self.assigned_by == "Platform" else _IDS
+        return {to_camel(name): value for name in names if (value := getattr(self, name))}
+
+    @model_serializer
+    def _keep_nulls(self) -> dict[str, int | str | None]:
+        """Keep null IDs, because null leaves the choice to the platform."""
+        names = _IDS if self.assigned_by is None else ("assigned_by", *_IDS)
+        return {to_camel(name): getattr(self, name) for name in names}
