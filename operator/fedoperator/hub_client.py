@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from fedoperator.resources.task_result import TaskResult
-from fedoperator.rounds import result_parsing
+from fedoperator.rounds.attempts import result_parsing
 from fedoperator.rounds.observed import AttemptKey, HubReport, WorkloadState
 from fedoperator.rounds.plan import Plan
 from fedtrain import contract

@@ -5,7 +5,7 @@ import pytest
 from fedoperator.client import manifest
 from fedoperator.local import console
 from fedoperator.report import settings
-from fedoperator.rounds import card_facts
+from fedoperator.rounds.model import card_facts
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.cards import model_card
 from fedtrain.contract import training_folder

@@ -15,7 +15,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main, sdk
 from fedoperator.cli.commands.init import document
 from fedoperator.local import project_folders
-from fedoperator.rounds import building
+from fedoperator.rounds.jobs import building
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
 from fedtrain.cards import model_card

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from fedoperator.cli import main
-from fedoperator.rounds import card_facts
+from fedoperator.rounds.model import card_facts
 from fedtrain.cards import model_card
 from fedtrain.contract import TrainingFacts
 from tests.support import reports

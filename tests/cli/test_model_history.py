@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from fedoperator.rounds import card_facts
+from fedoperator.rounds.model import card_facts
 from fedoperator.sites.records.ledger import spending
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain import export

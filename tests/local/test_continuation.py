@@ -12,7 +12,7 @@ import yaml
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.local import earlier_run
-from fedoperator.rounds import continuation
+from fedoperator.rounds.model import continuation
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
 from fedtrain.aggregation.storage import earlier_model

@@ -9,7 +9,7 @@ import tokenizers
 import transformers
 
 from fedoperator.api.recipe import Recipe
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedtrain.cards.card_code import choose_code
 from fedtrain.cards.card_serving import describe_serving
 from fedtrain.cards.export_files import describe_export

@@ -9,7 +9,7 @@ import torch
 import transformers
 from safetensors.torch import load_file, save_file
 
-from fedoperator.rounds import old_image
+from fedoperator.rounds.attempts import old_image
 from fedoperator.rounds.observed import Problem
 from fedtrain.errors import ContractError
 from fedtrain.export import export

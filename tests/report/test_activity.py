@@ -9,7 +9,7 @@ from fedoperator.api.training import Training
 from fedoperator.cli.commands import describe
 from fedoperator.report import activity, page
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import activity as rule
+from fedoperator.rounds.status import activity as rule
 from fedtrain.contract import ProgressRecord, Role, Stage
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from fedoperator.resources import pod_status
-from fedoperator.rounds import resident_pods
+from fedoperator.rounds.jobs import resident_pods
 from fedoperator.rounds.observed import AttemptKey
 from fedtrain.contract import Exit, Message, Role
 from tests.support.resources.jobs import rendered, workloads_of

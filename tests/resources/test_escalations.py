@@ -10,7 +10,7 @@ import pytest
 from fedoperator.api import API_VERSION
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.kube import errors
-from fedoperator.rounds import admission
+from fedoperator.rounds.jobs import admission
 from fedtrain import contract
 from tests.support.resources.escalations import attempts
 from tests.support.resources.pod_security import offences

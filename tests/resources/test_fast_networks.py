@@ -9,7 +9,7 @@ from fedoperator.api.consent_settings import SiteTrainer
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.rounds import admission
+from fedoperator.rounds.jobs import admission
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedtrain.contract import Role
 from tests.support.resources.fast_network import FAST, NETWORKS

@@ -14,7 +14,7 @@ from fedoperator.api.validation.validate import check_training
 from fedoperator.forecast import dry_run, estimate
 from fedoperator.protocol.announcement import Announcement
 from fedoperator.resources import jobs
-from fedoperator.rounds import admission
+from fedoperator.rounds.jobs import admission
 from fedtrain.contract import Role
 from tests.support.controller.harness import a_training, with_sites
 from tests.support.docs import ROOT

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from fedoperator.api.activity import MAX_TASKS
-from fedoperator.rounds import activity
+from fedoperator.rounds.status import activity
 from fedtrain.contract import ProgressRecord, Role, Stage
 from tests.support.rounds.simulator import a_cluster
 

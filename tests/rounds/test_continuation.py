@@ -6,7 +6,7 @@ from fedoperator.api.privacy import Privacy
 from fedoperator.api.training import Training
 from fedoperator.forecast import dry_run
 from fedoperator.resources import volumes
-from fedoperator.rounds import continuation
+from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import ContinueTask, FetchTask, Role
 from tests.support.rounds.resident_simulator import a_resident_cluster

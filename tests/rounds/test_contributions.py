@@ -5,7 +5,7 @@ import json
 from fedoperator.api.baseline_status import Baselines, ParticipantScores
 from fedoperator.cli.commands import describe
 from fedoperator.local import console
-from fedoperator.rounds import card_facts
+from fedoperator.rounds.model import card_facts
 from fedoperator.rounds.observed import Failure
 from fedtrain.cards import model_card
 from fedtrain.contract import Role

@@ -15,8 +15,9 @@ from hypothesis.stateful import (
     rule,
 )
 
-from fedoperator.rounds import privacy_budget, quarantine
 from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.participants import quarantine
+from fedoperator.rounds.privacy import privacy_budget
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, with_a_budget

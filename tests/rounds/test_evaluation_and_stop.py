@@ -6,8 +6,8 @@ import pytest
 
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import early_stopping
 from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.scores import early_stopping
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import a_cluster
 

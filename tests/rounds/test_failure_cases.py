@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from fedoperator.rounds import retry
+from fedoperator.rounds.attempts import retry
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, sealed

@@ -11,8 +11,8 @@ from sklearn.metrics import precision_recall_fscore_support
 
 from fedoperator.cli.main import main
 from fedoperator.report import page
-from fedoperator.rounds import card_facts
-from fedoperator.rounds.result_parsing import trim_result
+from fedoperator.rounds.attempts.result_parsing import trim_result
+from fedoperator.rounds.model import card_facts
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
 from fedtrain.aggregation.scoring import compute_totals

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import metric_spread
+from fedoperator.rounds.scores import metric_spread
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_spec
 

@@ -7,7 +7,7 @@ import pytest
 from fedoperator.api.validation.validate import check_training
 from fedoperator.protocol.announcement import Announcement
 from fedoperator.resources import jobs
-from fedoperator.rounds import continuation
+from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import Failure
 from fedtrain import contract
 from fedtrain.contract import Role

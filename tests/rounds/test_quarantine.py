@@ -15,10 +15,11 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.local import console
-from fedoperator.rounds import quarantine, training_status
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.selection import select
+from fedoperator.rounds.participants import quarantine
+from fedoperator.rounds.participants.selection import select
+from fedoperator.rounds.status import training_status
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import START, SimulatedCluster, a_cluster, a_spec, a_training
 

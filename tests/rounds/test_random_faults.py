@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 import pytest
 
-from fedoperator.rounds import contributions
 from fedoperator.rounds.observed import AttemptKey, Failure
+from fedoperator.rounds.participants import contributions
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
 from tests.support.rounds.simulator import (

@@ -14,7 +14,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import jobs
 from fedoperator.resources.task_result import TaskResult
-from fedoperator.rounds.building import build_workload
+from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime.local_commands import Machine

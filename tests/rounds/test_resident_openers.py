@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds.jobs.resident_pods import hash_spec
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.resident_pods import hash_spec
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
 from tests.support.rounds.simulator import sealed

@@ -2,6 +2,12 @@
 
 from dataclasses import replace
 
+from fedoperator.rounds.jobs.resident_pods import (
+    RECONNECT_WINDOW,
+    SHUTDOWN_GRACE,
+    find_jobs,
+    reconnect_deadline,
+)
 from fedoperator.rounds.observed import (
     AttemptKey,
     Failure,
@@ -9,12 +15,6 @@ from fedoperator.rounds.observed import (
     Observed,
     ResidentJob,
     WorkloadState,
-)
-from fedoperator.rounds.resident_pods import (
-    RECONNECT_WINDOW,
-    SHUTDOWN_GRACE,
-    find_jobs,
-    reconnect_deadline,
 )
 from fedoperator.rounds.workloads import JOB_TIME_LIMIT
 from fedtrain.contract import Role

@@ -8,7 +8,7 @@ import pytest
 from fedoperator.api.round_status import AggregationStats, Range, RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.cli.commands import describe
-from fedoperator.rounds import round_warnings
+from fedoperator.rounds.status import round_warnings
 from fedtrain.contract import Role
 from fedtrain.sealing import fixed_point
 from tests.support.rounds.simulator import a_cluster, sealed

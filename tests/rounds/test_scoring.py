@@ -9,10 +9,10 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.local import console
 from fedoperator.report import baselines_table, curves
-from fedoperator.rounds import size_limit
+from fedoperator.rounds.attempts import size_limit
+from fedoperator.rounds.attempts.result_parsing import mean_metrics
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.result_parsing import mean_metrics
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.scores.totals import Totals
 from fedoperator.tracking import run_data
 from fedtrain.contract import TEXT_METRICS, Role
 from tests.support.rounds.resident_simulator import a_resident_cluster

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.api.participation import Selection
-from fedoperator.rounds.selection import select
+from fedoperator.rounds.participants.selection import select
 
 names = st.sets(st.from_regex("[a-z]{1,6}", fullmatch=True), min_size=1, max_size=30)
 selections = st.builds(

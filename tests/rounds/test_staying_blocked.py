@@ -2,8 +2,8 @@
 
 import pytest
 
-from fedoperator.rounds import blockers
 from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.status import blockers
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training, sealed

@@ -2,13 +2,14 @@
 
 import pytest
 
+from fedoperator.api import status_text
 from fedoperator.api.site import SiteTraining
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.status_text import Success
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.protocol import site_status_text
-from fedoperator.rounds import last_failure, status_text
-from fedoperator.rounds.last_failure import LastFailure
-from fedoperator.rounds.status_text import Success
+from fedoperator.rounds.attempts import last_failure
+from fedoperator.rounds.attempts.last_failure import LastFailure
 from fedtrain.contract import NO_PRIVACY, describe_budget, parse_budget
 
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from fedoperator.api.recipe import build_command
 from fedoperator.api.trainer import TrainerFields
-from fedoperator.rounds.building import build_workload, strip_script
 from fedoperator.rounds.decide import decide
+from fedoperator.rounds.jobs.building import build_workload, strip_script
 from fedoperator.rounds.observed import Failure
 from fedoperator.runtime import gpu_discovery, gpu_sharing
 from fedoperator.runtime.executor import Executor

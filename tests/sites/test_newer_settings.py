@@ -10,7 +10,7 @@ import pytest
 
 from fedoperator.api import recipe
 from fedoperator.protocol.offers import VERSION, Offer
-from fedoperator.rounds import old_image
+from fedoperator.rounds.attempts import old_image
 from fedoperator.rounds.observed import Problem
 from fedoperator.sites.records.consent.coverage import find_blockers
 from fedoperator.sites.records.consent.recipe_text import describe_rows

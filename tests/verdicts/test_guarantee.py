@@ -13,7 +13,8 @@ from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.report import forms, training_list
 from fedoperator.report.answers import protection
-from fedoperator.rounds import continuation, result_parsing
+from fedoperator.rounds.attempts import result_parsing
+from fedoperator.rounds.model import continuation
 from fedoperator.sites.records.consent import request_text
 from fedoperator.tracking import run_data
 from fedtrain import contract, launch

@@ -8,7 +8,7 @@ from fedoperator.api.training import Training
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.resources import claims, placement, volumes
 from fedoperator.resources.metadata import Object
-from fedoperator.rounds.building import preview_workload
+from fedoperator.rounds.jobs.building import preview_workload
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role

@@ -25,8 +25,8 @@ from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources.labels import INDEX_ANNOTATION
 from fedoperator.resources.metadata import Object, is_deleting
-from fedoperator.rounds import activity
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
+from fedoperator.rounds.status import activity
 from fedtrain.contract import PROGRESS_LIMIT, PROGRESS_PATH, PROGRESS_PORT, ProgressRecord
 
 POLL_INTERVAL = 5.0

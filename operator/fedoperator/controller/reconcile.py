@@ -34,20 +34,14 @@ from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.resources.labels import is_user_copy
 from fedoperator.resources.metadata import Object, is_deleting, is_owned
-from fedoperator.rounds import (
-    activity,
-    admission,
-    continuation,
-    events,
-    job_retention,
-    readiness,
-    resident_pods,
-    training_status,
-)
-from fedoperator.rounds.conditions import add_health_conditions, observe_edit
 from fedoperator.rounds.decide import decide
+from fedoperator.rounds.jobs import admission, job_retention, resident_pods
+from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import STARTUP_GRACE, Observed, Problem
 from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.privacy import readiness
+from fedoperator.rounds.status import activity, events, training_status
+from fedoperator.rounds.status.conditions import add_health_conditions, observe_edit
 
 FULL_INTERVAL_PARTICIPANTS = 100
 """From this many participants on, reconciliations are a full `work_queue.MIN_INTERVAL` apart."""

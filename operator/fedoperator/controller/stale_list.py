@@ -15,7 +15,7 @@ from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources.labels import TRAINING_LABEL
 from fedoperator.resources.metadata import Object, get_label, is_owned
-from fedoperator.rounds import resident_pods
+from fedoperator.rounds.jobs import resident_pods
 from fedoperator.rounds.observed import HUB, AttemptKey, Observed, WorkloadStatus
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import workload_name

@@ -14,8 +14,9 @@ from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.resources import pod_settings
-from fedoperator.rounds import admission, continuation
 from fedoperator.rounds.decide import decide
+from fedoperator.rounds.jobs import admission
+from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import (
     AttemptKey,
     HubReport,

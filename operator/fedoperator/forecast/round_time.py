@@ -16,8 +16,8 @@ from fedoperator.forecast import transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.forecast.site_costs import SiteCosts
+from fedoperator.rounds.jobs.resident_pods import is_dispatched
 from fedoperator.rounds.observed import AttemptKey
-from fedoperator.rounds.resident_pods import is_dispatched
 from fedtrain.contract import HEAD_START_SHARE, PATCH_THREADS, Role, choose_checkpoint_interval
 
 USUAL_DISK = 1e9

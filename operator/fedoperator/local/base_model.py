@@ -17,7 +17,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes
 from fedoperator.local import console
-from fedoperator.rounds import continuation
+from fedoperator.rounds.model import continuation
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
 from fedtrain.common import installation

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import ClassVar
 
+from fedoperator.api import status_text
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.site import ConsentState
@@ -19,15 +20,11 @@ from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, join_first, seconds_between
 from fedoperator.report import activity, baselines_table, closing_table, scores_table
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import (
-    blockers,
-    evaluation,
-    quarantine,
-    scoring,
-    status_text,
-)
+from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.plan import Event
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.scores import evaluation, scoring
+from fedoperator.rounds.scores.totals import Totals
+from fedoperator.rounds.status import blockers
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import gain, gain_text, guarantee, main_metric, memorization

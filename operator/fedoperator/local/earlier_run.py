@@ -5,8 +5,8 @@ from pathlib import Path
 
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UnusableFileError, UsageError
-from fedoperator.rounds import continuation
-from fedoperator.rounds.continuation import FIELD
+from fedoperator.rounds.model import continuation
+from fedoperator.rounds.model.continuation import FIELD
 from fedoperator.runtime.run_directory import RunDir
 
 

@@ -38,16 +38,13 @@ from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
 from fedoperator.protocol.notices import IDLE_PHASES
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import (
-    activity,
-    blockers,
-    gpu_failures,
-    readiness,
-    resident_pods,
-)
 from fedoperator.rounds.decide import decide
+from fedoperator.rounds.jobs import resident_pods
+from fedoperator.rounds.model import gpu_failures
 from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure
 from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.privacy import readiness
+from fedoperator.rounds.status import activity, blockers
 from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway import notice_files, site_offers, site_status_file

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
-from fedoperator.rounds.totals import Totals, describe_series
+from fedoperator.rounds.scores.totals import Totals, describe_series
 from fedtrain.common import installation
 
 if TYPE_CHECKING:

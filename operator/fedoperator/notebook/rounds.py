@@ -10,7 +10,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.common.formatting import format_metrics, format_seconds, seconds_between
 from fedoperator.notebook import html
 from fedoperator.notebook.model import StateDict
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.scores.totals import Totals
 
 ModelLoader = Callable[[GlobalModel | None, "str | Path | None"], StateDict]
 

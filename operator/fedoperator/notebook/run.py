@@ -20,7 +20,7 @@ from fedoperator.notebook import model as models
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
 from fedoperator.report import activity
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import gain, gain_text, guarantee
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, pluralize
 from fedoperator.owner.site import Site, Snapshot
-from fedoperator.rounds.activity_text import format_progress
+from fedoperator.rounds.status.activity_text import format_progress
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.consent import (

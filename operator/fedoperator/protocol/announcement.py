@@ -12,8 +12,8 @@ from fedoperator.api.training import Training
 from fedoperator.protocol.message import validate
 from fedoperator.protocol.notices import IDLE_PHASES, CardFacts, Introduction
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds import readiness
-from fedoperator.rounds.building import preview_workload
+from fedoperator.rounds.jobs.building import preview_workload
+from fedoperator.rounds.privacy import readiness
 from fedoperator.verdicts import guarantee, main_metric, memorization
 from fedtrain.contract import ModelRef, split_digest
 

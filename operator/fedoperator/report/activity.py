@@ -15,10 +15,10 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first, truncate
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import absence
-from fedoperator.rounds.activity import format_left
-from fedoperator.rounds.activity_text import STAGES, format_steps, format_until, list_figures
 from fedoperator.rounds.observed import DOWNLOADING, QUEUED, SITE_AWAY, UPLOADING
+from fedoperator.rounds.participants import absence
+from fedoperator.rounds.status.activity import format_left
+from fedoperator.rounds.status.activity_text import STAGES, format_steps, format_until, list_figures
 from fedtrain.contract import Role
 
 MAX_ROWS = 12

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines, Scores
 from fedoperator.api.training import Training
-from fedoperator.rounds import totals
+from fedoperator.rounds.scores import totals
 
 TERMINAL_ROWS = 20
 """Number of participants that a terminal lists by name."""

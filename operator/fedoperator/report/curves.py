@@ -9,7 +9,7 @@ from operator import attrgetter
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds.totals import Totals, describe_series
+from fedoperator.rounds.scores.totals import Totals, describe_series
 from fedoperator.verdicts import direction, guarantee, main_metric
 
 MAX_METRICS = 12

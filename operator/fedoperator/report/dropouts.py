@@ -4,7 +4,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.rounds import last_failure, quarantine
+from fedoperator.rounds.attempts import last_failure
+from fedoperator.rounds.participants import quarantine
 
 MAX_ROWS = 300
 """Maximum number of rows in the report's table of failures."""

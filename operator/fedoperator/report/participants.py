@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskState, TaskStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds import quarantine
+from fedoperator.rounds.participants import quarantine
 
 LETTERS: Mapping[TaskState, str] = {
     "Accepted": "A",

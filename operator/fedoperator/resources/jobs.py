@@ -33,7 +33,7 @@ from fedoperator.resources.labels import (
 )
 from fedoperator.resources.metadata import Object
 from fedoperator.resources.pod_status import STRATEGY_CONTAINER
-from fedoperator.rounds import resident_pods
+from fedoperator.rounds.jobs import resident_pods
 from fedoperator.rounds.workloads import JOB_TIME_LIMIT, Workload
 from fedtrain import contract
 from fedtrain.contract import Exit, Role

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
-from fedoperator.rounds import privacy_unit
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
+from fedoperator.rounds.privacy import privacy_unit
 from fedtrain.contract import Exit
 
 SITE_DISK_FAILED = "SiteDiskFailed"

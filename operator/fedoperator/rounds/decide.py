@@ -13,40 +13,36 @@ from fedoperator.api.base import parse_duration, truncate_time
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.rounds import (
-    baseline_alone,
-    conditions,
+from fedoperator.rounds import phases, wake_up
+from fedoperator.rounds.attempts import size_limit
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.jobs import (
     deletion,
-    events,
-    exchange_setup,
     job_results,
     job_retention,
-    lost_model,
-    model_fetch,
-    output,
-    output_check,
-    output_status,
-    personalization,
-    phases,
-    privacy_budget,
     resident_pods,
-    secagg_quorum,
-    size_limit,
     task_transitions,
-    time_accounting,
-    training_status,
-    wake_up,
 )
-from fedoperator.rounds.building import build_workload
-from fedoperator.rounds.context import Context
-from fedoperator.rounds.deletion import KEPT_ATTEMPTS, Live
+from fedoperator.rounds.jobs.building import build_workload
+from fedoperator.rounds.jobs.deletion import KEPT_ATTEMPTS, Live
+from fedoperator.rounds.model import exchange_setup, lost_model, model_fetch
 from fedoperator.rounds.observed import (
     AttemptKey,
     Observed,
     WorkloadState,
     WorkloadStatus,
 )
+from fedoperator.rounds.output import output, output_check
 from fedoperator.rounds.plan import Plan
+from fedoperator.rounds.privacy import privacy_budget, secagg_quorum
+from fedoperator.rounds.scores import baseline_alone, personalization
+from fedoperator.rounds.status import (
+    conditions,
+    events,
+    output_status,
+    time_accounting,
+    training_status,
+)
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 

@@ -9,34 +9,30 @@ from fedoperator.api.round import FederatedRound, Rounds, RoundSpec, round_name
 from fedoperator.api.round_status import Candidate, RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
-from fedoperator.rounds import (
-    abandonment,
-    baseline_alone,
+from fedoperator.rounds.attempts import result_parsing, retry, size_limit
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.jobs import job_results
+from fedoperator.rounds.model import exchange_setup, initial_model
+from fedoperator.rounds.output import output_check
+from fedoperator.rounds.participants import (
     contributions,
     deadline,
-    early_stopping,
-    evaluation,
-    exchange_setup,
-    initial_model,
-    job_results,
-    metric_spread,
-    output_check,
-    personalization,
-    privacy_budget,
     quarantine,
     quorum,
     quorum_retry,
-    readiness,
-    result_parsing,
-    retry,
-    scoring,
-    secagg,
     selection,
-    size_limit,
-    status_fields,
 )
-from fedoperator.rounds.context import Context
-from fedoperator.rounds.quorum import QuorumState
+from fedoperator.rounds.participants.quorum import QuorumState
+from fedoperator.rounds.privacy import abandonment, privacy_budget, readiness, secagg
+from fedoperator.rounds.scores import (
+    baseline_alone,
+    early_stopping,
+    evaluation,
+    metric_spread,
+    personalization,
+    scoring,
+)
+from fedoperator.rounds.status import status_fields
 from fedtrain import contract
 from fedtrain.contract import Role
 

@@ -3,9 +3,12 @@
 from datetime import datetime
 
 from fedoperator.api.round import Rounds
-from fedoperator.rounds import deadline, initial_model, lost_model, readiness, resident_pods
 from fedoperator.rounds.context import Context
+from fedoperator.rounds.jobs import resident_pods
+from fedoperator.rounds.model import initial_model, lost_model
 from fedoperator.rounds.observed import STARTUP_GRACE, WorkloadState
+from fedoperator.rounds.participants import deadline
+from fedoperator.rounds.privacy import readiness
 from fedtrain.contract import Role
 
 

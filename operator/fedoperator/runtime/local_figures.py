@@ -14,7 +14,7 @@ from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_names
-from fedoperator.rounds.result_parsing import parse_metrics
+from fedoperator.rounds.attempts.result_parsing import parse_metrics
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts.measured import Measured, count_records
 from fedtrain import contract

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.common.files import open_regular
-from fedoperator.rounds import activity
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
+from fedoperator.rounds.status import activity
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import PROGRESS_LIMIT, ProgressRecord, progress_file
 

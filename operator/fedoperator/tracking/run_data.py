@@ -17,7 +17,8 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import immutability
 from fedoperator.common.formatting import seconds_between, truncate
-from fedoperator.rounds import evaluation, quarantine
+from fedoperator.rounds.participants import quarantine
+from fedoperator.rounds.scores import evaluation
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
 

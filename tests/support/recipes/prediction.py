@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedtrain import export
 from fedtrain.cards import recipe_file
 from fedtrain.contract import TASK_ENV

@@ -12,8 +12,8 @@ from fedoperator.api.status import EarlierTraining
 from fedoperator.api.task_status import OpeningStatus, ScoringStatus, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.resources import jobs
-from fedoperator.rounds import resident_pods
-from fedoperator.rounds.building import build_workload
+from fedoperator.rounds.jobs import resident_pods
+from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 

@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds import resident_pods
 from fedoperator.rounds.decide import decide
+from fedoperator.rounds.jobs import resident_pods
 from fedoperator.rounds.observed import (
     AttemptKey,
     Failure,

@@ -17,10 +17,14 @@ from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import KIND, Training
 from fedoperator.client import cluster_fields
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds.resident_pods import hash_spec
 from fedtrain.contract import Role
 from tests.support.resources.rendering import MODEL, training_of, workloads
 from tests.support.sites.offers import BASE, NOW, PINNED
+
+try:
+    from fedoperator.rounds.jobs.resident_pods import hash_spec
+except ImportError:  # where 0.6.0 has it
+    from fedoperator.rounds.resident_pods import hash_spec
 
 try:
     from fedoperator.sites.records.consent.coverage import Consent, consent_name

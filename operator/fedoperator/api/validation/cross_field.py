@@ -27,7 +27,7 @@ from fedtrain.contract import STRATEGIES
 
 
 def _can_invite_quorum(spec: TrainingSpec) -> bool:
-    """Whether a round can invite enough participants for the quorum. Like `rounds.selection`, this
+    """Whether a round can invite enough participants for the quorum. Like `selection.py`, this
     function rounds the invited fraction up and takes at least selection.minimum."""
     share = spec.selection.fraction * len(spec.participants) - 1e-9
     return spec.quorum.minimum <= spec.selection.minimum or spec.quorum.minimum - 1 < share

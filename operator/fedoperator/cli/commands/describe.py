@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from fedoperator.api import status_text
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.task_status import TaskStatus
@@ -22,15 +23,11 @@ from fedoperator.local import console
 from fedoperator.report import activity, scores_table
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
-from fedoperator.rounds import (
-    abandonment,
-    evaluation_only,
-    privacy_budget,
-    quarantine,
-    round_warnings,
-    status_text,
-)
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.participants import quarantine
+from fedoperator.rounds.privacy import abandonment, privacy_budget
+from fedoperator.rounds.scores import evaluation_only
+from fedoperator.rounds.scores.totals import Totals
+from fedoperator.rounds.status import round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
 from fedoperator.verdicts import by_label, direction, guarantee, memorization

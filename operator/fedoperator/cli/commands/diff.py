@@ -12,7 +12,7 @@ from fedoperator.cli import parsing, table
 from fedoperator.client import changes, manifest, training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import seconds_between
-from fedoperator.rounds.totals import Totals, describe_series
+from fedoperator.rounds.scores.totals import Totals, describe_series
 
 DESCRIPTION = """\
 Compare two trainings: first the spec fields that differ, then each round's model digest, metrics

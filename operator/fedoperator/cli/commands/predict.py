@@ -8,7 +8,7 @@ from pathlib import Path
 from fedoperator.cli import parsing, sdk
 from fedoperator.cli.commands import export
 from fedoperator.common.errors import UsageError
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.sites.records.results import final_models
 from fedtrain.cards import recipe_file
 from fedtrain.common import installation

@@ -18,7 +18,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.resources import claims, jobs, placement, volumes
 from fedoperator.resources.labels import ROLE_LABEL, TRAINING_LABEL
 from fedoperator.resources.pod_settings import PodSettings, resolve_settings
-from fedoperator.rounds import admission
+from fedoperator.rounds.jobs import admission
 from fedtrain.contract import Role
 
 _MAX_CLAIMS = 24

@@ -14,6 +14,7 @@ from typing import Self, get_args
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from fedoperator.api import status_text
 from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.baseline_status import COLUMNS, Baselines
 from fedoperator.api.round import FederatedRound
@@ -23,8 +24,8 @@ from fedoperator.api.task_status import TaskState, TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING_METRICS
 from fedoperator.controller.work_queue import Key
-from fedoperator.rounds import quarantine, status_text
 from fedoperator.rounds.observed import DOWNLOADING, UPLOADING
+from fedoperator.rounds.participants import quarantine
 from fedoperator.verdicts import guarantee, main_metric
 from fedtrain.contract import BUDGET_SPENT
 

@@ -9,7 +9,7 @@ from fedoperator.owner.page.values import Running, SitePage
 from fedoperator.report import forms, markup, widgets
 from fedoperator.report.forms import Live
 from fedoperator.report.markup import Raw, element, join
-from fedoperator.rounds.activity_text import format_progress
+from fedoperator.rounds.status.activity_text import format_progress
 from fedtrain.contract import Role
 
 _UNSAVED = "Your changes under Change settings are not saved, so the tasks still use the old ones."

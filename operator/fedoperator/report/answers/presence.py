@@ -6,7 +6,7 @@ from fedoperator.common.formatting import join_first, join_names, pluralize
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Raw, element
 from fedoperator.report.page_data import ReportData
-from fedoperator.rounds import contributions, quarantine
+from fedoperator.rounds.participants import contributions, quarantine
 
 _TITLE = "Who is missing?"
 _MAX_LINES = 6

@@ -1,11 +1,11 @@
 """Says which protection is in force: a privacy budget, sealed updates, signatures, or none."""
 
+from fedoperator.api import status_text
 from fedoperator.api.privacy import Budget
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_names
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
-from fedoperator.rounds import status_text
 from fedoperator.verdicts import guarantee, memorization
 from fedtrain.contract import GUARANTEE_VERSION, MEMORIZATION_LIMITS, describe_shared_noise
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from fedoperator.api.training import Training
 from fedoperator.report import markup, origin, widgets
 from fedoperator.report.markup import Cell, Exact, Raw, element
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import direction, main_metric
 
 KEPT_PRIVATE = (

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import UTC
 
+from fedoperator.api import status_text
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import format_duration, pluralize
 from fedoperator.report import activity, markup, widgets
@@ -10,7 +11,7 @@ from fedoperator.report.answers.next_steps import Step
 from fedoperator.report.markup import Cell, Raw, element
 from fedoperator.report.page_data import ReportData
 from fedoperator.report.widgets import Tone
-from fedoperator.rounds import round_warnings, status_text
+from fedoperator.rounds.status import round_warnings
 
 _TONES: dict[str, Tone] = {
     "Succeeded": "good",

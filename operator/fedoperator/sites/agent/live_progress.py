@@ -11,9 +11,9 @@ from fedoperator.api.consent_status import SiteActivity
 from fedoperator.common import escape
 from fedoperator.kube import errors
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds import activity
-from fedoperator.rounds.activity_text import format_progress
 from fedoperator.rounds.observed import WorkloadState
+from fedoperator.rounds.status import activity
+from fedoperator.rounds.status.activity_text import format_progress
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.steps import TaskState

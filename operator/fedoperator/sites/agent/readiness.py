@@ -16,7 +16,7 @@ from fedoperator.api.consent_status import Blocker
 from fedoperator.common import backoff
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds import old_image
+from fedoperator.rounds.attempts import old_image
 from fedoperator.rounds.observed import Problem, WorkloadState, WorkloadStatus
 from fedoperator.sites.agent import actions, observe, privacy_ledgers
 from fedoperator.sites.agent.consent.base import ConsentDecision

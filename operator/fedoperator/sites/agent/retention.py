@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds import kept_failures
+from fedoperator.rounds.jobs import kept_failures
 from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.models import base_models, unfinished_downloads

@@ -12,7 +12,7 @@ from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer, Progress, extract_unsigned
 from fedoperator.resources.task_result import exit_code_for_failure, reason_at_site
-from fedoperator.rounds import old_image, privacy_unit
+from fedoperator.rounds.attempts import old_image
 from fedoperator.rounds.observed import (
     DOWNLOAD_FAILING,
     DOWNLOADING,
@@ -23,6 +23,7 @@ from fedoperator.rounds.observed import (
     WorkloadState,
     WorkloadStatus,
 )
+from fedoperator.rounds.privacy import privacy_unit
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
 from fedoperator.sites.agent.ledger.charges import NOT_CHARGED
 from fedoperator.sites.agent.model_plan import ModelPlan, Stock, plan_model

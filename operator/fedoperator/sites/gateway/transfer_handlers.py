@@ -11,7 +11,7 @@ from aiohttp import web
 
 from fedoperator.protocol.chunks import CRC_HEADER, MAX_CHUNK_BYTES, Chunk, format_crc
 from fedoperator.protocol.offers import Progress
-from fedoperator.rounds import result_parsing
+from fedoperator.rounds.attempts import result_parsing
 from fedoperator.sites.gateway import request_body, upload_validation
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error, withdrawn_error

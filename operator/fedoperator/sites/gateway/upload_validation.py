@@ -5,7 +5,7 @@ import json
 
 from fedoperator.protocol.chunks import is_model_file
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds import result_parsing
+from fedoperator.rounds.attempts import result_parsing
 from fedoperator.sites.gateway.errors import RequestError
 from fedtrain.contract import (
     COUNTS_FILES,

@@ -12,7 +12,7 @@ from fedoperator.client.kube import Document, KubeClient
 from fedoperator.client.volumes.training_pods import TrainingPods
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import claims, jobs
-from fedoperator.rounds import admission
+from fedoperator.rounds.jobs import admission
 
 
 def provide(server: KubeClient, document: Document, options: argparse.Namespace) -> None:

@@ -17,8 +17,8 @@ from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.rounds import card_facts
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model import card_facts
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.results import final_models
 from fedtrain.cards import model_card, recipe_file

@@ -16,7 +16,7 @@ from fedoperator.cli.commands.logs.selection import Contents, LogFilter, LogSour
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
-from fedoperator.rounds import evaluation
+from fedoperator.rounds.scores import evaluation
 from fedtrain.contract import Role
 
 if TYPE_CHECKING:

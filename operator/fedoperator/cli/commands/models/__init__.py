@@ -13,7 +13,7 @@ from fedoperator.client import training_reader
 from fedoperator.client.training_reader import LocalSource, Source
 from fedoperator.common.errors import UsageError
 from fedoperator.local import console as console
-from fedoperator.rounds.totals import Totals
+from fedoperator.rounds.scores.totals import Totals
 
 LIST = "List a training's global models with their rounds, digests and metrics."
 DOWNLOAD = """\

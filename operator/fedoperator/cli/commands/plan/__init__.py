@@ -29,7 +29,7 @@ from fedoperator.common.formatting import format_bytes, pluralize
 from fedoperator.forecast import estimate, round_time, site_costs, transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
-from fedoperator.rounds import admission
+from fedoperator.rounds.jobs import admission
 from fedoperator.runtime import roster_terms
 from fedtrain.contract import Role
 

@@ -13,7 +13,8 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
-from fedoperator.rounds import building, selection
+from fedoperator.rounds.jobs import building
+from fedoperator.rounds.participants import selection
 from fedoperator.runtime import roster_terms
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.verdicts import guarantee

@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from fedoperator.resources.task_result import SITE_DISK_FAILED, reason_at_site
-from fedoperator.rounds import privacy_unit
 from fedoperator.rounds.observed import Failure, Problem, WorkloadState, WorkloadStatus
+from fedoperator.rounds.privacy import privacy_unit
 from fedoperator.sites.records import nofollow, storage
 from fedoperator.sites.records.audit import ledger_changes
 from fedoperator.sites.records.ledger import old_noise

@@ -15,7 +15,7 @@ from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.recipe import build_command
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.offers import Offer
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
 from fedoperator.sites.records import base_cache, nofollow, storage

@@ -19,8 +19,8 @@ from fedoperator.api.base import truncate_time
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED, TaskResult
+from fedoperator.rounds.jobs.resident_pods import SHUTDOWN_GRACE
 from fedoperator.rounds.observed import AttemptKey, Failure, WorkloadState, WorkloadStatus
-from fedoperator.rounds.resident_pods import SHUTDOWN_GRACE
 from fedoperator.rounds.workloads import JOB_TIME_LIMIT
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.base import ConsentStore

@@ -11,7 +11,7 @@ from fedoperator.api.trainer import EnvVar, TrainerFields
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import pod_settings
-from fedoperator.rounds.building import restrict_workload
+from fedoperator.rounds.jobs.building import restrict_workload
 from fedoperator.rounds.workloads import W, Workload
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE

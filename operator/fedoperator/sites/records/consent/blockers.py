@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from fedoperator.api.consent_status import BLOCKERS_LIMIT, Blocker, ConsentStatus, MissingTraining
-from fedoperator.rounds.status_text import NOT_ANSWERED
+from fedoperator.api.status_text import NOT_ANSWERED
 
 _TEXT_LIMIT = 2000
 

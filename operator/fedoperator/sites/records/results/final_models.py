@@ -14,7 +14,7 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.verdicts import gain
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured

@@ -9,7 +9,7 @@ from pydantic import Field
 from fedoperator.api.base import StatusModel
 from fedoperator.api.guarantee import Exposure
 from fedoperator.common.files import write_atomic
-from fedoperator.rounds.recipe_settings import RecipeSettings
+from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedtrain.contract import RecordCounts
 
 FOLDER = "trainings"

@@ -1,0 +1,1 @@
+"""One attempt's result or failure, and its retry."""

@@ -1,0 +1,242 @@
+"""Parses the untrusted results of pods; a false result must harm only its own participant."""
+
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from fedoperator.api.metric_names import normalize
+from fedoperator.api.privacy import Budget
+from fedoperator.api.round_status import AggregationStats, Candidate, Range
+from fedoperator.api.task_status import ScoringStatus, TaskStatus
+from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds.attempts import size_limit
+from fedoperator.rounds.observed import Problem
+from fedtrain import contract
+from fedtrain.contract import RESULT_WARNINGS, WARNING_KEY, Role
+
+A = TypeVar("A", bound=TaskStatus)
+_DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}([+]\1:[0-9a-f]{64})?")
+_LARGEST = 1e300
+_PERPLEXITY = re.compile("(?!(.*_)?log_)(.*_)?(perplexity|ppl)")
+
+
+def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = None) -> A:
+    """Mark a task as Reported, with the valid fields of its result. Training under a privacy
+    `budget` reports neither metrics nor a duration."""
+    if "before" in type(task).model_fields:
+        task = task.replace(before=parse_metrics(result.get("before")))
+    if isinstance(task, ScoringStatus) and contract.LabelTable.unpack(result.get("labels")):
+        task = task.replace(labels=result["labels"])
+    return task.with_state(
+        "Reported",
+        _parse_warning(result.get(WARNING_KEY)) or "",
+        samples=parse_count(result.get("samples")),
+        seconds=parse_number(result.get("seconds")) if budget is None else None,
+        digest=parse_digest(result.get("digest")),
+        base_model=parse_digest(result.get("base_model")),
+        metrics={} if budget is not None else parse_metrics(result.get("metrics")),
+        counts=_parse_flag(result.get("counts")) if budget is None else None,
+        epsilon=parse_epsilon(result, budget) or task.epsilon,
+    )
+
+
+def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
+    """Keep only the fields of a result that the operator uses, to save memory while resident pods
+    run. The result of an aggregation comes from fedtrain's own code and stays as it is."""
+    if result is None or role.traits.aggregates:
+        return result
+    readers: Mapping[str, Callable[[Any], object]] = {
+        "digest": parse_digest,
+        "base_model": parse_digest,
+        "samples": parse_count,
+        "seconds": parse_number,
+        "metrics": parse_metrics,
+        "before": parse_metrics,
+        "counts": _parse_flag,
+        "epsilon": parse_number,
+        "minimum": parse_count,
+        "colluders": parse_count,
+        contract.WITHOUT_NOISE_KEY: _parse_flag,
+    }
+    if role is Role.TRAIN:
+        readers = {**readers, WARNING_KEY: _parse_warning}
+    if role is Role.SCORE:
+        readers = {**readers, "labels": str}
+    return {name: read(result[name]) for name, read in readers.items() if name in result}
+
+
+def _parse_warning(value: object) -> str | None:
+    return str(value) if value in RESULT_WARNINGS else None
+
+
+def _parse_flag(value: object) -> bool | None:
+    return True if value is True else None
+
+
+def parse_digest(value: object) -> str | None:
+    return value if isinstance(value, str) and _DIGEST.fullmatch(value) else None
+
+
+def parse_count(value: object) -> int | None:
+    return value if type(value) is int and 0 <= value < 2**53 else None
+
+
+def parse_number(value: object) -> float | None:
+    """The value if it is a number whose sum over a thousand participants is finite, else None."""
+    if not isinstance(value, int | float) or isinstance(value, bool):
+        return None
+    return float(value) if -_LARGEST < value < _LARGEST else None
+
+
+def parse_epsilon(result: Mapping[str, Any], budget: Budget | None) -> float | None:
+    """The epsilon that a participant has spent; one above the budget must be false."""
+    spent = parse_number(result.get("epsilon"))
+    if budget is None or spent is None or not 0 < spent <= budget.epsilon:
+        return None
+    decimals = 3 - math.floor(math.log10(spent))  # four digits keep a large round small
+    return min(float(contract.format_epsilon(spent, decimals)), budget.epsilon)
+
+
+def parse_metrics(value: object) -> dict[str, float]:
+    """At most METRICS_LIMIT metrics with valid names and finite values, in order of name."""
+    if not isinstance(value, Mapping):
+        return {}
+    named = {
+        name: measured
+        for name, raw in sorted(value.items(), key=lambda item: str(item[0]))
+        if isinstance(name, str)
+        and re.fullmatch(contract.METRIC_NAME.rstrip("$"), name)
+        and (measured := parse_number(raw)) is not None
+    }
+    return dict(list(named.items())[: contract.METRICS_LIMIT])
+
+
+def parse_rejections(
+    candidates: Sequence[Candidate], result: Mapping[str, Any]
+) -> dict[str, Problem]:
+    """Participant → why its update was not accepted, from the aggregation's verdicts."""
+    verdicts, reasons = result.get("verdicts"), result.get("reasons")
+    if not isinstance(verdicts, str) or not isinstance(reasons, Mapping):
+        return {}
+    details = result.get("details")
+    details = details if isinstance(details, Mapping) else {}
+    return {
+        candidate.name: Problem(
+            reason=str(reasons.get(verdict, "Rejected"))[:80],
+            message=str(details.get(candidate.name, ""))[:2048],
+        )
+        for candidate, verdict in zip(candidates, verdicts, strict=False)
+        if verdict != "."
+    }
+
+
+def parse_unsigned(
+    candidates: Sequence[Candidate], result: Mapping[str, Any]
+) -> dict[str, Problem]:
+    """Participant → why a key holder has refused the signature of the participant's update."""
+    names = result.get("unsigned")
+    named = names if isinstance(names, list) else []
+    message = "a key holder found that the signature does not match the key in the roster"
+    return {
+        candidate.name: Problem(reason="NotSigned", message=message)
+        for candidate in candidates
+        if candidate.name in named
+    }
+
+
+def fill_from_receipt(
+    task: TaskStatus, result: Mapping[str, Any], spec: TrainingSpec
+) -> TaskStatus:
+    """Add to a task the values that the aggregation read from the update's receipt."""
+    known = result.get("filled")
+    own = known.get(task.name) if isinstance(known, Mapping) else None
+    if not isinstance(own, Mapping):
+        return task
+    samples = None if spec.shares_noise else parse_count(own.get("samples"))
+    return task.replace(
+        samples=task.samples if samples is None else samples,
+        digest=parse_digest(own.get("digest")) or task.digest,
+        epsilon=parse_epsilon(own, spec.budget) or task.epsilon,
+    )
+
+
+def parse_stats(result: Mapping[str, Any]) -> AggregationStats:
+    return AggregationStats(
+        bytes=parse_count(result.get("bytes")) or 0,
+        seconds=parse_number(result.get("seconds")) or 0.0,
+        peak_memory=parse_count(result.get("peakMemory")) or 0,
+        residual=parse_number(result.get("residual")),
+        norms=_parse_range(result, "norms"),
+        cosines=_parse_range(result, "cosines"),
+        exchange_free=parse_count(result.get("exchangeFree")),
+        exchange_size=parse_count(result.get("exchangeSize")),
+    )
+
+
+def parse_sealed_stats(
+    spec: TrainingSpec, result: Mapping[str, Any], updates: int
+) -> AggregationStats:
+    """The measurements of an aggregation that has opened the mean of `updates` sealed updates.
+
+    Participants round each value to a multiple of normBound · participants / 2^30, see
+    `fedtrain.sealing.fixed_point`. Each rounding has a variance of 1/12 of that step squared.
+    """
+    bound, elements = spec.strategy.norm_bound, parse_count(result.get("elements"))
+    assert bound is not None, "sealed updates have a bound"
+    step = bound * len(spec.participants) / 2**30
+    error = float(f"{step * math.sqrt(elements / (12 * updates)):.3g}") if elements else None
+    mean = parse_number(result.get("meanNorm"))
+    return parse_stats(result).replace(mean_norm=mean, norm_bound=bound, rounding_error=error)
+
+
+def _parse_range(result: Mapping[str, Any], name: str) -> Range | None:
+    spread = result.get("spread")
+    values = spread.get(name) if isinstance(spread, Mapping) else None
+    numbers = [parse_number(v) for v in values] if isinstance(values, list) else []
+    match numbers:
+        case [float() as least, float() as median, float() as most]:
+            return Range(least=least, median=median, most=most)
+    return None
+
+
+def add_norms(accepted: Sequence[TaskStatus], result: Mapping[str, Any]) -> list[TaskStatus]:
+    """Add the norm and cosine of each accepted update, if the result has them for all."""
+    columns = [result.get(name) for name in ("norms", "cosines")]
+    norms, cosines = (
+        c if isinstance(c, list) and len(c) == len(accepted) else [None] * len(accepted)
+        for c in columns
+    )
+    return [
+        p.replace(norm=parse_number(norm), cosine=parse_number(cosine))
+        for p, norm, cosine in zip(accepted, norms, cosines, strict=True)
+    ]
+
+
+def apply_rejection(task: A, rejected: Mapping[str, Problem]) -> A:
+    """Mark the task of a participant as Rejected if its reported update is among `rejected`."""
+    problem = rejected.get(task.name)
+    if problem is None or task.state != "Reported":
+        return task
+    return task.with_state("Rejected", problem.reason, problem.message)
+
+
+def mean_metrics(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, float]:
+    """The mean of each metric over the evaluators that reported it, weighted by spec.weight with
+    its limit, as in training. All weights are equal if an evaluator reported no samples.
+
+    The mean of perplexities is geometric, which makes it the perplexity of the mean loss.
+    The check for memorization has totals of its own.
+    """
+    done = [e for e in evaluations if e.state == "Reported"]
+    by = spec.weight.by if all(e.samples for e in done) else "Uniform"
+    weights = {e.name: contract.compute_weight(e.samples or 0, by, spec.weight.max) for e in done}
+    result = contract.add_memorization([e.metrics for e in done])
+    for name in {name for e in done for name in contract.drop_memorization(e.metrics)}:
+        values = [(e.metrics[name], weights[e.name]) for e in done if name in e.metrics]
+        total = sum(weight for _, weight in values)
+        if _PERPLEXITY.fullmatch(normalize(name)) and all(value > 0 for value, _ in values):
+            result[name] = math.prod(value ** (weight / total) for value, weight in values)
+        else:
+            result[name] = sum(value * (weight / total) for value, weight in values)
+    return size_limit.select_metrics(spec, dict(sorted(result.items())), contract.METRICS_LIMIT)

@@ -1,0 +1,70 @@
+"""Decides whether a failed task is tried again, and when its next attempt starts."""
+
+from datetime import datetime, timedelta
+from typing import TypeVar
+
+from fedoperator.api.base import truncate_time
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.common.backoff import delay
+from fedoperator.rounds.attempts.last_failure import LastFailure
+from fedoperator.rounds.context import MAX_BACKOFF
+from fedoperator.rounds.observed import NODE_PRESSURE, Failure, Problem
+from fedtrain.contract import Role
+
+A = TypeVar("A", bound=TaskStatus)
+_INITIAL_BACKOFF = timedelta(seconds=2)
+
+PRESSURE_ATTEMPTS = 3
+"""From this attempt on, a task that its node evicts is taken to be the cause of the shortage."""
+
+
+def backoff(times: int) -> timedelta:
+    """The wait before a retry: 2 s at first, then twice as long each time, at most 5 minutes."""
+    return delay(times, _INITIAL_BACKOFF, MAX_BACKOFF)
+
+
+def record_miss(status: RoundStatus, now: datetime) -> RoundStatus:
+    """Count a missed quorum or missing key holders, and back off before asking again."""
+    misses = status.misses + 1
+    return status.replace(misses=misses, not_before=truncate_time(now + backoff(misses)))
+
+
+def record_failure(
+    task: A, role: Role, failure: Failure, problem: Problem, retries: int, now: datetime
+) -> A:
+    """Put a task into the state Retrying or Failed after its current attempt failed."""
+    if problem.reason == NODE_PRESSURE and task.attempt < PRESSURE_ATTEMPTS:
+        problem = Problem(reason="Disrupted", message=problem.message)
+    counts = failure is Failure.COUNTED
+    failures = task.failures + counts
+    if role.traits.holds_round:
+        final = role in (Role.FETCH, Role.INIT) and failure is Failure.CONTRACT
+    else:
+        final = failure in (Failure.CONTRACT, Failure.DATA) or (counts and failures > retries)
+    # After a counted failure, earlier suspensions and node drains do not lengthen the back-off.
+    wait = backoff(failures if counts else task.attempt)
+    return task.with_state(
+        "Failed" if final else "Retrying",
+        problem.reason,
+        problem.message,
+        failures=failures,
+        failure=failure.value,
+        last_failure=LastFailure(reason=problem.reason, message=problem.message).to_text(),
+        not_before=None if final else truncate_time(now + wait),
+    )
+
+
+def next_attempt(task: A) -> A:
+    task = task.replace(samples=None, digest=None, metrics={})
+    return task.with_state("Invited", attempt=task.attempt + 1, started_at=None, not_before=None)
+
+
+def start(last: TaskStatus | None) -> TaskStatus:
+    """The first attempt of a task, or the one after `last`."""
+    return TaskStatus() if last is None else next_attempt(last)
+
+
+def reinvite(task: A) -> A:
+    """Begin the next attempt of a task, and allow the full number of retries again."""
+    return next_attempt(task).replace(failures=0)

@@ -1,0 +1,1 @@
+"""Which Jobs exist, and what they report."""

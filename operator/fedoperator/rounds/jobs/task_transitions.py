@@ -1,0 +1,36 @@
+"""Changes a task between its attempts: drops, suspends, resumes or retries it."""
+
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.rounds.attempts import retry
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.model import gpu_failures, initial_model
+from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.scores import evaluation
+from fedtrain.contract import Role
+
+
+def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+    """Drop, suspend, resume or retry a task after an edit of the spec or after its back-off."""
+    spec = context.spec
+    if task.is_open and role.traits.trains and spec.party(task.name) is None:
+        return task.with_state("Dropped", "Removed", "removed from the spec")
+    if task.is_open and role is Role.EVALUATE and task.name not in evaluation.list_evaluators(spec):
+        return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")
+    if spec.suspend:
+        return _suspend_task(context, role, task)
+    if role is Role.INIT and gpu_failures.has_given_up(spec, task):
+        return gpu_failures.resume(context, task)
+    if role is Role.INIT:
+        task = initial_model.hand_over(context, task)
+    waited = task.state == "Retrying" and context.is_past(task.not_before)
+    return retry.next_attempt(task) if waited or task.state == "Suspended" else task
+
+
+def _suspend_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+    if task.state == "Failed" and task.failure == Failure.CONTRACT:
+        # The user may fix the script during a suspension, so retry the tasks that it broke.
+        fixable = role in (Role.INIT, Role.TRAIN)
+        return task.with_state("Retrying", not_before=context.now) if fixable else task
+    # An aggregation finishes despite a suspension, unless the hub that runs it is gone.
+    finishes = role is Role.AGGREGATE and context.has_hub
+    return task.with_state("Suspended", started_at=None) if task.is_live and not finishes else task

@@ -1,0 +1,1 @@
+"""Where the model comes from, and what describes it."""

@@ -1,0 +1,1 @@
+"""Who is invited, late or left out."""

@@ -1,0 +1,78 @@
+"""Tracks whose updates the global model contains, so that a success names who is missing from it.
+
+Each round carries the names so far, because `decide` sees only the latest rounds.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from fedoperator.api.round import MAX_CONTRIBUTORS, Contributions, FederatedRound
+from fedoperator.api.status_text import Success
+from fedoperator.api.training import TrainingSpec
+from fedoperator.common.formatting import join_first
+from fedoperator.rounds.observed import Problem
+from fedtrain.contract import BUDGET_SPENT
+
+_MAX_NAMES = 3
+
+
+def carry(
+    spec: TrainingSpec, previous: FederatedRound | None, invited: Iterable[str]
+) -> Contributions | None:
+    """What the round after `previous` must remember, or None if that is nothing or unknown."""
+    if previous is None or (known := track(previous)) is None:
+        return None
+    (accepted, missing), names = known, set(invited)
+    return Contributions(
+        new=_limit(spec, names - accepted),
+        resting=_limit(spec, accepted - names),
+        missing=_limit(spec, missing),
+    )
+
+
+def track(rnd: FederatedRound) -> tuple[set[str], set[str]] | None:
+    """Who has had an update accepted up to `rnd`, and who has lost every round; None if unknown."""
+    old, tasks = rnd.spec.contributions, rnd.status.participants
+    if old is None and rnd.spec.round != 1:
+        return None
+    old = old or Contributions(new=rnd.spec.invited)
+    accepted = {*rnd.spec.invited, *old.resting}.difference(old.new)
+    accepted |= {task.name for task in tasks if task.state == "Accepted"}
+    return accepted, {*old.missing, *(task.name for task in tasks if task.is_lost)} - accepted
+
+
+def _limit(spec: TrainingSpec, names: Iterable[str]) -> list[str]:
+    """Sort the names. Removed participants may return, so they stay as long as there is room."""
+    current_first = sorted(names, key=lambda name: (name not in spec.by_name, name))
+    return sorted(current_first[:MAX_CONTRIBUTORS])
+
+
+def list_absent(spec: TrainingSpec, last: FederatedRound) -> list[str]:
+    """The participants that are known to have had no update accepted up to the round `last`."""
+    known = track(last)
+    return [] if known is None else sorted(spec.by_name.keys() - known[0])
+
+
+def describe_absent(spec: TrainingSpec, last: FederatedRound) -> str:
+    """`without a, and without b, c (never invited)`, or "" if everybody has contributed."""
+    if (known := track(last)) is None:
+        return ""
+    absent, invited = list_absent(spec, last), known[1]
+    parts = [describe_names([name for name in absent if name in invited])]
+    if skipped := describe_names([name for name in absent if name not in invited]):
+        parts.append(f"{skipped} (never invited)")
+    return ", and ".join(filter(None, parts))
+
+
+def describe_names(absent: Sequence[str]) -> str:
+    return f"without {join_first(absent, _MAX_NAMES)}" if absent else ""
+
+
+def qualify(end: Problem, absent: str) -> Problem:
+    """Show in the reason and the message of a success that somebody is absent, and who.
+
+    BudgetSpent stays, because it already says that the training fell short, and has its own remedy.
+    """
+    if not absent:
+        return end
+    reason = end.reason if end.reason == BUDGET_SPENT else "ParticipantsMissing"
+    return Problem(reason=reason, message=Success(absent=absent, details=end.message).to_text())

@@ -1,0 +1,318 @@
+"""Decides when a participant is late.
+
+Its time starts when all of its pods are ready, so waiting in a queue or for a node does not count.
+Once the quorum has reported, a participant that has not started gets one more `quorum.deadline` to
+do so. That time runs only once it has had its turn: after Kueue has admitted its Job, or without
+Kueue, after the other participants have freed their resources. No deadline runs while the training
+is suspended, and tasks that have not started are never late while a participant's folder or the hub
+is missing, or while they wait for their turn in `fedtrain run`, which is sure to come.
+
+A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
+because another attempt would only train again and then meet the same line. So does a site that went
+silent, whose output may be finished. See also `outages`, and `absence` for sites that never start.
+"""
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from fedoperator.api.base import parse_duration
+from fedoperator.api.participation import Quorum
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus, any_open
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import (
+    DOWNLOADING,
+    INADMISSIBLE,
+    LACKING_ROOM,
+    QUEUED,
+    SITE_AWAY,
+    UPLOAD_FAILING,
+    UPLOADING,
+    Failure,
+)
+from fedoperator.rounds.participants import absence, outages
+from fedtrain.contract import Role
+
+OPENING_TIMEOUT = timedelta(minutes=30)
+"""Time limit for the task of a key holder if the training has no quorum.deadline."""
+
+UPLOAD_OVERDUE = "UploadOverdue"
+"""Reason of a task whose upload continues after its deadline."""
+
+MAX_DEADLINES = 10
+"""How many deadlines a task with an extension may take in all, before the round goes on, fails or
+invites others. Otherwise a site could hold up the round forever by claiming to upload."""
+
+_MOVING = (UPLOADING, UPLOAD_OVERDUE)
+_INTERRUPTED = (UPLOAD_FAILING, "ExchangeFull", "ExchangeFailed", SITE_AWAY)
+_LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
+
+
+def enforce(context: Context, rnd: FederatedRound) -> RoundStatus:
+    """Mark a round's late tasks, and record when the deadline of its waiting tasks started."""
+
+    def is_overdue(role: Role, task: TaskStatus) -> bool:
+        at = _due_at(context, clocked, role, task)
+        return at is not None and context.now >= at and not _awaits_turn(context, role, task)
+
+    def in_time(role: Role, task: TaskStatus) -> TaskStatus:
+        if not is_overdue(role, task):
+            return task
+        is_awaited = must_wait if role is Role.TRAIN else _is_needed(context, status, role, task)
+        if is_awaited and _has_extension(context, clocked, role, task):
+            return _mark_overdue(task)
+        return _mark_late(context, role, task)
+
+    status = _update_clocks(context, _track_absences(context, rnd))
+    if context.spec.suspend:
+        return status
+    clocked = rnd.replace(status=status)
+    must_wait = status.quorum_at is None or any(
+        p.is_open and not is_overdue(Role.TRAIN, p) for p in status.participants
+    )
+    return _update_clocks(context, status.map_tasks(in_time))
+
+
+def list_stalled(context: Context, rnd: FederatedRound) -> set[str]:
+    """The participants whose overdue update the round still accepts, but no longer counts on."""
+    times = {task.name: _stalls_at(context, rnd, task) for task in rnd.status.participants}
+    return {name for name, at in times.items() if at is not None and context.now >= at}
+
+
+def list_moments(
+    context: Context, rnd: FederatedRound, role: Role, task: TaskStatus
+) -> Iterator[datetime | None]:
+    """The times at which a task may become late or stalled without any other change."""
+    yield _due_at(context, rnd, role, task)
+    yield _extension_ends_at(context, rnd, role, task)
+    yield _stalls_at(context, rnd, task) if role is Role.TRAIN else None
+
+
+def account_for_outage(
+    context: Context, rnd: FederatedRound, role: Role, before: TaskStatus, task: TaskStatus
+) -> TaskStatus:
+    """Mark an overdue task of which nothing is heard, and give a new deadline to one whose site is
+    back. `task` is what the latest report has made of `before`."""
+    quorum, job = context.spec.quorum, context.find_site_job(role, rnd.spec.round, task)
+    if task.state != "Running":
+        return task
+    due, limit = _clock_ends_at(role, task, rnd.status, quorum), _time_limit(role, quorum)
+    if due is None or limit is None or context.now < due:
+        return task
+    is_back = False
+    if job is not None:
+        task = outages.mark_unheard(context, job, task, due, limit)
+        # What had to wait for the line needs time to finish, but not again and again.
+        change = (before.reason, task.reason)
+        is_back = change in (("", UPLOADING), (SITE_AWAY, UPLOADING), (SITE_AWAY, ""))
+        is_back &= context.now < job.created_at + limit * MAX_DEADLINES
+    if _would_retry(role, rnd.status, quorum):
+        # The gateway hears from a site before the site reports its upload.
+        is_back |= before.reason in (*_MOVING, *_INTERRUPTED) and not task.reason
+    return task.replace(started_at=context.now) if is_back else task
+
+
+def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
+    """The time limit of a task. Key holders always have a time limit, so that the round asks a late
+    one again, or asks the third key holder instead."""
+    if quorum.deadline is not None:
+        return min(parse_duration(quorum.deadline), _LONGEST)
+    return OPENING_TIMEOUT if role is Role.OPEN else None
+
+
+def _clock_ends_at(
+    role: Role, task: TaskStatus, status: RoundStatus, quorum: Quorum
+) -> datetime | None:
+    """When the time of an open task is up, or None if no deadline runs for the task."""
+    limit = _time_limit(role, quorum)
+    if limit is None or not task.is_open:
+        return None
+    clocks = {
+        Role.TRAIN: status.quorum_at,
+        Role.OPEN: status.opening_since,
+        Role.EVALUATE: status.evaluating_since,
+        Role.PERSONALIZE: status.personalizing_since,
+        Role.ALONE: status.alone_since,
+    }
+    if role not in clocks:
+        return None
+    start = task.started_at if task.state == "Running" else clocks[role]
+    if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
+        # The task trains all rounds, and then evaluates.
+        limit = min(limit * (status.global_model.round + 1), _LONGEST)
+    return None if start is None else start + limit
+
+
+def _due_at(context: Context, rnd: FederatedRound, role: Role, task: TaskStatus) -> datetime | None:
+    """When an open task becomes late, unless it gets an extension."""
+    due = _clock_ends_at(role, task, rnd.status, context.spec.quorum)
+    if due is not None and task.state != "Running" and context.spec.site_for(task.name) is None:
+        due = _allow_for_turn(context, rnd, role, task, due)
+    job = context.find_site_job(role, rnd.spec.round, task)
+    if job is not None and task.state == "Invited":
+        is_vital = absence.can_fail_training(context.spec, role, rnd.status)
+        due = task.not_before if is_vital else due
+    return _postpone(context, rnd, role, task, due)
+
+
+def _allow_for_turn(
+    context: Context, rnd: FederatedRound, role: Role, task: TaskStatus, due: datetime
+) -> datetime | None:
+    """Give a task in this cluster a whole deadline to start from when its turn came. Returns None
+    while it still waits for that."""
+    job = context.find_job(role, rnd.spec.round, task)
+    limit = _time_limit(role, context.spec.quorum)
+    assert limit is not None, "the task is due at some time"
+    joins_queue = job is None and context.has_queue and not task.reason
+    if joins_queue or task.reason in (QUEUED, INADMISSIBLE):
+        return None
+    if job is not None and job.queue and not job.queued:
+        return None if job.admitted_at is None else max(due, job.admitted_at + limit)
+    # A pod that has just got its node no longer has a reason.
+    if task.state != "Invited" or task.reason not in ("", *LACKING_ROOM):
+        return due
+    if context.last_freed_at is not None:
+        due = max(due, context.last_freed_at + limit)
+    if context.now < due:
+        return due
+    # The Job of a late participant is deleted, so only its task shows when it made room.
+    for _, other in rnd.status.tasks():
+        is_here = context.spec.site_for(other.name) is None
+        if other.state == "Late" and other.started_at is not None and is_here:
+            due = max(due, other.started_at + 2 * limit)
+    return due
+
+
+def _postpone(
+    context: Context, rnd: FederatedRound, role: Role, task: TaskStatus, at: datetime | None
+) -> datetime | None:
+    job = context.find_site_job(role, rnd.spec.round, task)
+    if at is None or job is None or (limit := _time_limit(role, context.spec.quorum)) is None:
+        return at
+    return outages.postpone(context, job, at, limit)
+
+
+def _extension_ends_at(
+    context: Context, rnd: FederatedRound, role: Role, task: TaskStatus
+) -> datetime | None:
+    """Until when a task may take to deliver its output, or None if it gets no extension."""
+    limit = _time_limit(role, context.spec.quorum)
+    if limit is None or task.started_at is None or task.reason not in (*_MOVING, *_INTERRUPTED):
+        return None
+    ends_at = task.started_at + limit * MAX_DEADLINES
+    return _postpone(context, rnd, role, task, ends_at) if task.state == "Running" else None
+
+
+def _stalls_at(context: Context, rnd: FederatedRound, task: TaskStatus) -> datetime | None:
+    """From when a round without its quorum looks for others to train instead of a participant."""
+    limit = _time_limit(Role.TRAIN, context.spec.quorum)
+    if limit is None or rnd.status.quorum_at is not None:
+        return None
+    if task.state == "Running" and task.reason in _INTERRUPTED:
+        return _due_at(context, rnd, Role.TRAIN, task)
+    job = context.find_site_job(Role.TRAIN, rnd.spec.round, task)
+    if task.state == "Invited" and job is not None:
+        deadlines = MAX_DEADLINES if task.reason in absence.ON_ITS_WAY else 1
+        return outages.postpone(context, job, job.created_at + limit * deadlines, limit)
+    return _extension_ends_at(context, rnd, Role.TRAIN, task)
+
+
+def _track_absences(context: Context, rnd: FederatedRound) -> RoundStatus:
+    def track(role: Role, task: TaskStatus) -> TaskStatus:
+        if not task.is_live or context.find_site_job(role, rnd.spec.round, task) is None:
+            return task
+        limit = _time_limit(role, context.spec.quorum)
+        patience = None if limit is None or role not in vital else limit * MAX_DEADLINES
+        return absence.track(task, context.now, patience)
+
+    roles = (Role.TRAIN, Role.EVALUATE)
+    vital = [role for role in roles if absence.can_fail_training(context.spec, role, rnd.status)]
+    return rnd.status.map_tasks(track)
+
+
+def _awaits_turn(context: Context, role: Role, task: TaskStatus) -> bool:
+    return task.state == "Invited" and any(
+        job.awaits_turn and (key.role, key.participant) == (role, task.name)
+        for key, job in context.workloads.items()
+    )
+
+
+def _would_retry(role: Role, status: RoundStatus, quorum: Quorum) -> bool:
+    """Whether the round lacks its quorum, and may have to invite a late participant again."""
+    return role is Role.TRAIN and status.quorum_at is None and quorum.on_miss == "Retry"
+
+
+def _is_needed(context: Context, status: RoundStatus, role: Role, task: TaskStatus) -> bool:
+    """Whether the round has no other way to get the result of a task that does not train."""
+    peers = [other for its_role, other in status.tasks() if its_role is role]
+    if role is not Role.OPEN:
+        return not any(other.state == "Reported" for other in peers)
+    missing = {other.name for other in peers if other.is_lost or other.reason in _INTERRUPTED}
+    return task.reason in _MOVING or len(context.spec.key_holders) - len(missing) < 2
+
+
+def _has_extension(context: Context, rnd: FederatedRound, role: Role, task: TaskStatus) -> bool:
+    """Whether an overdue task may continue, given that its round has to wait."""
+    ends_at = _extension_ends_at(context, rnd, role, task)
+    is_endless = _would_retry(role, rnd.status, context.spec.quorum)
+    return ends_at is not None and (is_endless or context.now < ends_at)
+
+
+def _mark_overdue(task: TaskStatus) -> TaskStatus:
+    if task.reason != UPLOADING:
+        return task
+    text = f"{task.message}; the deadline has passed, but the round is still waiting for updates"
+    return task.with_state(task.state, UPLOAD_OVERDUE, text)
+
+
+def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
+    spec = context.spec
+    runs = context.prepared and not spec.suspend
+    reported = sum(p.state == "Reported" for p in status.participants)
+    clocks = {
+        "evaluating_since": any_open(status.evaluation),
+        "personalizing_since": any_open(status.personalization),
+        "alone_since": any_open(status.alone),
+    }
+    if status.phase == "Training":
+        clocks["quorum_at"] = reported >= spec.quorum.minimum
+    if status.phase == "Opening":
+        clocks["opening_since"] = any_open(status.openings)
+    update = {
+        name: context.clamp(getattr(status, name)) if waits and runs else None
+        for name, waits in clocks.items()
+    }
+    unchanged = all(getattr(status, name) == value for name, value in update.items())
+    return status if unchanged else status.replace(**update)
+
+
+def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+    ran, limit = task.state == "Running", context.spec.quorum.deadline
+    text = f"not reported within quorum.deadline ({limit})"
+    if task.state == "Invited" and task.not_before is not None:
+        text = f"absent for {MAX_DEADLINES} times quorum.deadline ({limit})"
+    elif not ran:
+        text = f"not running within quorum.deadline ({limit}) after the quorum had reported"
+    elif role is Role.ALONE:
+        text += " for each round and the evaluation"
+    if role is Role.OPEN:
+        text = f"not opened within {_time_limit(role, context.spec.quorum)}"
+    is_slow = task.reason in (DOWNLOADING, *_MOVING)
+    if is_slow:
+        text += f": {task.message.partition(';')[0]}; raise spec.quorum.deadline"
+        spec = context.spec
+        if task.reason in _MOVING and spec.compression is None and not spec.key_holders:
+            text += ", or set spec.compression"
+        elif task.reason == DOWNLOADING and spec.download_codec is not None:
+            text += " or spec.keep.last, since a download resumes only while its model is kept"
+        elif task.reason == DOWNLOADING:
+            text += ", since a download starts over in each round without spec.compression.download"
+    elif task.reason:
+        text += f": {task.reason}: {task.message}"
+    # A late task that waits for its next attempt keeps the failure class of its last attempt.
+    failure = task.failure
+    if task.state != "Retrying":
+        # A participant is not at fault for time in a queue or on a lost node.
+        failure = Failure.COUNTED if ran and (is_slow or not task.reason) else Failure.FREE
+    return task.with_state("Late", "Late", text, not_before=None, failure=str(failure))

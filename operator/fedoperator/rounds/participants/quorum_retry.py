@@ -1,0 +1,51 @@
+"""Invites participants again if a round can no longer reach its quorum."""
+
+from collections.abc import Container, Sequence
+
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.rounds.attempts import retry
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.participants import quarantine, quorum, selection
+from fedoperator.rounds.privacy import privacy_budget
+
+
+def invite_more(context: Context, rnd: FederatedRound, stalled: Container[str]) -> RoundStatus:
+    """After a back-off, invite the failed participants again, plus as many new ones as the quorum
+    lacks. So a round can succeed without a participant whose data is broken. Updates that were
+    already reported still count, and the `stalled` participants may still deliver theirs."""
+    spec, status = context.spec, rnd.status
+    spent = privacy_budget.list_spent(spec, rnd)
+    again = {p.name for p in status.participants if p.is_lost and spec.participant(p.name)}
+    again -= {*spent}
+    others = _pick_replacements(context, rnd, spent, stalled)
+    broken = quorum.find_fatal_failure(status.participants, spec.participants)
+    is_strict = quorum.ends_training(status.participants, spec.quorum)
+    is_missed = quorum.check(status.participants, spec.quorum) is quorum.QuorumState.MISSED
+    if spec.suspend or broken or (is_strict and is_missed):
+        return status
+    if is_strict:  # nobody gets a second chance, but others may stand in for the stalled
+        again = set()
+    if not (again or others):
+        return status.replace(not_before=None)
+    if status.not_before is None:
+        return retry.record_miss(status, context.now)
+    if not context.is_past(status.not_before):
+        return status
+    old = [retry.reinvite(p) if p.name in again else p for p in status.participants]
+    new = [TaskStatus(name=name) for name in others]
+    return status.replace(not_before=None, participants=[*old, *new])
+
+
+def _pick_replacements(
+    context: Context, rnd: FederatedRound, spent: Sequence[str], stalled: Container[str]
+) -> list[str]:
+    """As many uninvited participants as the quorum lacks, with quarantined ones last."""
+    spec, number, invited = context.spec, rnd.spec.round, rnd.status.participants
+    excluded = {p.name for p in invited} | {*spent}
+    names = [p.name for p in spec.participants if p.name not in excluded]
+    possible = sum(p.is_open or p.state == "Reported" for p in invited if p.name not in stalled)
+    ranked = selection.shuffle(names, spec.selection, number)
+    ranked = quarantine.sort_quarantined_last(ranked, rnd.spec.quarantined, number)
+    return ranked[: max(0, spec.quorum.minimum - possible)]

@@ -1,0 +1,71 @@
+"""Says what a total is wherever it is shown: over all records, or a mean over participants."""
+
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Self
+
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.status import BestModel
+from fedoperator.api.training import Training
+from fedoperator.rounds.scores import evaluation
+from fedtrain.contract import drop_memorization
+
+OVER_RECORDS = "over all records"
+MEAN = "mean over participants"
+
+
+def describe_basis(*, from_counts: bool) -> str:
+    return OVER_RECORDS if from_counts else MEAN
+
+
+@dataclass(frozen=True, slots=True)
+class Totals:
+    """A global model's metrics. Those of a single evaluator are no totals, and need no remark."""
+
+    metrics: Mapping[str, float]
+    from_counts: Container[str]
+    is_single: bool
+
+    @classmethod
+    def from_round(cls, status: RoundStatus) -> Self:
+        return cls(status.metrics, status.from_counts, len(status.evaluation) == 1)
+
+    @classmethod
+    def from_training(cls, training: Training) -> Self:
+        status = training.status
+        # The spec may have been edited since several participants measured these metrics.
+        names = {end.name for s in status.spread.values() for end in (s.worst, s.best)}
+        is_single = len(evaluation.list_evaluators(training.spec)) == 1 and len(names) <= 1
+        return cls(status.metrics, status.from_counts, is_single)
+
+    def describe(self, metric: str) -> str:
+        """`over all records`, `mean over participants`, or "" for a single evaluator."""
+        return "" if self.is_single else describe_basis(from_counts=metric in self.from_counts)
+
+    def annotate(self, text: str, metric: str) -> str:
+        """Follow a text about a metric with what its total is, in parentheses."""
+        basis = self.describe(metric)
+        return f"{text} ({basis})" if text and basis else text
+
+    def annotate_best(self, text: str, best: BestModel) -> str:
+        """The same for a best model, whose value may instead be that of one participant."""
+        if self.is_single or best.of != "Mean":
+            return text
+        return f"{text} ({describe_basis(from_counts=best.from_counts)})"
+
+    def format(self, separator: str = "  ", equals: str = " ") -> str:
+        """`macro_f1 0.9 (over all records)  loss 0.2 (mean over participants)`."""
+        groups: dict[str, list[str]] = {OVER_RECORDS: [], MEAN: [], "": []}
+        for name, value in sorted(drop_memorization(self.metrics).items()):
+            groups[self.describe(name)].append(f"{name}{equals}{value:.4g}")
+        return separator.join(
+            separator.join(texts) + (f" ({basis})" if basis else "")
+            for basis, texts in groups.items()
+            if texts
+        )
+
+
+def describe_series(rounds: Iterable[Totals], metric: str) -> str:
+    """What a metric's totals are in several rounds; "" if there are none."""
+    bases = {totals.describe(metric) for totals in rounds if metric in totals.metrics} - {""}
+    return f"{OVER_RECORDS}, but {MEAN} in some rounds" if len(bases) > 1 else "".join(bases)

@@ -1,0 +1,243 @@
+"""Builds the Kubernetes events for changes in a training's status and rounds."""
+
+import difflib
+from collections.abc import Iterator, Sequence
+
+from fedoperator.api import rank_warnings, score_warnings
+from fedoperator.api.round import FederatedRound, Rounds
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.status import TrainingStatus
+from fedoperator.api.task_status import TaskStatus, any_open
+from fedoperator.api.training import TrainingSpec
+from fedoperator.common.formatting import join_first, pluralize
+from fedoperator.rounds.jobs import queueing
+from fedoperator.rounds.model import initial_model
+from fedoperator.rounds.participants import absence, deadline, quarantine
+from fedoperator.rounds.plan import Event
+from fedoperator.rounds.privacy import abandonment, privacy_budget
+from fedoperator.rounds.scores import scoring, totals
+from fedoperator.rounds.status import output_status, round_warnings
+from fedoperator.verdicts import direction
+from fedtrain.contract import Role, count_alone_rounds
+
+_WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
+_MAX_RANK_WARNINGS = 5
+
+
+def build_events(
+    spec: TrainingSpec,
+    before: TrainingStatus,
+    after: TrainingStatus,
+    rounds_before: Rounds,
+    rounds_after: Rounds,
+) -> tuple[Event, ...]:
+    found: list[Event] = []
+    if after.observed_generation != before.observed_generation:
+        for text in rank_warnings.list_warnings(spec)[:_MAX_RANK_WARNINGS]:
+            found.append(Event(reason=rank_warnings.REASON, message=text, warning=True))
+        for text in score_warnings.find_warnings(spec):
+            found.append(Event(reason=score_warnings.REASON, message=text, warning=True))
+    found.extend(_direction_events(spec, before, after))
+    found.extend(queueing.list_events(spec, before, after))
+    found.extend(output_status.list_events(before, after))
+    if before.output is not None and after.observed_generation != before.observed_generation:
+        text = "the rounds have ended, so an edit can change only how spec.output is written"
+        found.append(Event(reason="RoundsEnded", message=text))
+    for number, rnd in sorted(rounds_after.items()):
+        old = rounds_before.get(number)
+        old_status = old.status if old else RoundStatus()
+        previous = rounds_after.get(number - 1)
+        earlier = previous.status if previous else RoundStatus()
+        found.extend(initial_model.list_events(spec, old_status, rnd.status))
+        found.extend(_round_events(spec, number, old_status, rnd.status, earlier))
+        if _is_evaluated(rnd.status) and not _is_evaluated(old_status):
+            found.extend(_missing_metric_events(spec, number, rnd.status))
+        found.extend(_quarantine_events(rnd, old, previous))
+        if old is None and number > 0:
+            names = ", ".join(rnd.spec.invited[:10])
+            more = len(rnd.spec.invited) - 10
+            text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
+            found.append(Event(reason="RoundStarted", message=text))
+    is_new = (after.phase, after.reason) != (before.phase, before.reason)
+    if is_new and after.phase in ("Blocked", "Failed"):
+        found.append(Event(reason=after.reason, message=after.message, warning=True))
+    if not any(event.reason in absence.AWAITS_CONSENT for event in found):
+        found.extend(_consent_events(rounds_before, rounds_after))
+    if before.phase == "Blocked" and after.phase not in ("Blocked", "Suspended", "Failed"):
+        found.append(Event(reason="Unblocked", message=f"no longer blocked by {before.reason}"))
+    if before.phase == "Suspended" and after.phase != "Suspended":
+        found.append(Event(reason="Resumed", message=f"resuming round {after.round}"))
+    if after.phase != before.phase and after.phase in ("Suspended", "Exporting", "Succeeded"):
+        found.append(Event(reason=after.phase, message=after.message))
+    return tuple(found)
+
+
+def build_late_edit_event(name: str, status: TrainingStatus) -> Event:
+    """The warning about an edit of a finished training."""
+    remedy = "delete it and apply it again"
+    if status.phase == "Succeeded":
+        remedy = (
+            f"create a new training with spec.model.from: {name}. To write the model with another "
+            "spec.output, give that training rounds: 0, which needs an evaluation, or else run "
+            f"`fedtrain export {name} OUT`"
+        )
+    message = (
+        f"the training has {status.phase.lower()}, so edits other than of spec.shareResult and "
+        f"spec.history have no effect; to train more, {remedy}"
+    )
+    return Event(reason="EditIgnored", message=message, warning=True)
+
+
+def _direction_events(
+    spec: TrainingSpec, before: TrainingStatus, after: TrainingStatus
+) -> Iterator[Event]:
+    """Warn after an edit, and about new metrics. An upgrade is no edit, so also warn when it turns
+    the ranking around, and when a training ends that spec.stop may have misjudged."""
+    has_turned = before.best and after.best and before.best.mode != after.best.mode
+    is_in_doubt = after.terminal and spec.stop and direction.is_contradicted(spec, spec.stop.metric)
+    repeats = after.observed_generation != before.observed_generation or has_turned or is_in_doubt
+    if repeats or after.metrics.keys() != before.metrics.keys():
+        known = [] if repeats else direction.list_warnings(spec, before.metrics)
+        for text in direction.list_warnings(spec, after.metrics):
+            if text not in known:
+                yield Event(reason=direction.REASON, message=text, warning=True)
+
+
+def _consent_events(before: Rounds, after: Rounds) -> Iterator[Event]:
+    """Name the sites that start to wait for their owners, even if the others can train."""
+
+    def list_waiting(rnd: FederatedRound | None) -> set[str]:
+        tasks = (task for _, task in rnd.status.tasks()) if rnd else ()
+        return {one.name for one in tasks if one.is_open and one.reason in absence.AWAITS_CONSENT}
+
+    for number, rnd in sorted(after.items()):
+        old = before.get(number)
+        if rnd is not old and (new := list_waiting(rnd) - list_waiting(old)):
+            text = f"round {number} is waiting for consent from {join_first(sorted(new), 10)}"
+            yield Event(reason="AwaitingConsent", message=text)
+
+
+def _quarantine_events(
+    rnd: FederatedRound, old: FederatedRound | None, before: FederatedRound | None
+) -> Iterator[Event]:
+    number, known = rnd.spec.round, set() if old is None else set(quarantine.list_released(old))
+    for name in quarantine.list_released(rnd):
+        if name not in known:
+            text = f"round {number} invites {name} despite its quarantine: too few others are left"
+            yield Event(reason="Released", message=text)
+    if old is not None or before is None:
+        return
+    lost = {p.name: p for p in before.status.participants if quarantine.is_at_fault(p)}
+    for name, until in quarantine.list_excluded(rnd).items():
+        if name in lost:
+            text = f"{name} keeps failing ({lost[name].reason or lost[name].state}); excluded "
+            text += f"through round {until}, unless too few others are left (spec.quarantine)"
+            yield Event(reason="Quarantined", message=text, warning=True)
+    for name, until in before.spec.quarantined.items():
+        if until == before.spec.round and name in rnd.spec.quarantined and name not in lost:
+            text = f"{name} can be invited again from round {number}"
+            yield Event(reason="Released", message=text)
+
+
+def _round_events(
+    spec: TrainingSpec, number: int, before: RoundStatus, after: RoundStatus, previous: RoundStatus
+) -> Iterator[Event]:
+    """The events of a round whose status changes; `previous` is that of the round before it."""
+    names = {p.name: p for p in before.participants}
+    for p in after.participants:
+        old = names.get(p.name, TaskStatus(name=p.name))
+        if privacy_budget.is_spent(p) and not privacy_budget.is_spent(old):
+            text = f"round {number} gets no update from {p.name}: {p.message}"
+            yield Event(reason=p.reason, message=text)
+        if p.reason == deadline.UPLOAD_OVERDUE != old.reason:
+            text = f"round {number}, participant {p.name}: {p.message}"
+            yield Event(reason=p.reason, message=text, warning=True)
+        if p.state not in _WARNING_STATES:
+            continue
+        if (p.state, p.attempt) != (old.state, old.attempt):
+            reason = p.reason or p.state
+            text = f"round {number}, participant {p.name}, attempt {p.attempt}: {p.message}"
+            text += "" if p.state == reason else f" ({p.state})"
+            yield Event(reason=reason, message=text, warning=True, cause=p.message)
+    if after.misses > before.misses and after.phase != "Opening":
+        has_lost = any(p.is_lost for p in after.participants)
+        whom = "the failed participants again" if has_lost else "other participants"
+        text = f"round {number}: quorum not met; inviting {whom}"
+        yield Event(reason="QuorumMissed", message=text, warning=True)
+    if (cause := after.abandoned) is not None and before.abandoned is None:
+        text = f"round {number} ends without a model: {cause.reason}: {cause.message}"
+        yield Event(reason=abandonment.REASON, message=text, warning=True)
+    if after.global_model is not None and before.global_model is None:
+        accepted = sum(p.state == "Accepted" for p in after.participants)
+        text = f"round {number} published {after.global_model.digest}"
+        text += f" from {pluralize(accepted, 'update')}" if number > 0 else ", the initial model"
+        yield Event(reason="RoundPublished", message=text)
+        repeated = round_warnings.NORM_BOUND_REASONS.intersection(
+            dict(round_warnings.detect(previous))
+        )
+        for reason, message in round_warnings.detect(after):
+            if reason not in repeated:
+                yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
+    if after.metrics and not before.metrics:
+        shown = totals.Totals.from_round(after).format(", ", "=")
+        if number or spec.only_evaluates:
+            yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
+        else:
+            yield Event(reason="BaselineEvaluated", message=f"initial model: {shown}")
+    yield from _failure_events(
+        f"round {number}, evaluation by", before.evaluation, after.evaluation
+    )
+    yield from _failure_events("fine-tuning by", before.personalization, after.personalization)
+    if after.alone and not before.alone:
+        last = count_alone_rounds(number, shares_noise=spec.shares_noise)
+        span = "round 1" if last == 1 else f"rounds 1 to {last}"
+        text = f"each participant now repeats {span} alone, as a baseline"
+        yield Event(reason="BaselineStarted", message=text)
+    yield from _failure_events("baseline Alone of", before.alone, after.alone, ("Failed", "Late"))
+    for why in scoring.explain_means(after):
+        if why not in scoring.explain_means(before):
+            text = f"round {number}: each total is a {totals.MEAN}, because {why}"
+            yield Event(reason="CountsUnusable", message=text[:900], warning=True)
+    if after.personalized and not before.personalized:
+        shown = "; ".join(
+            f"{name} {p.before:.4g} -> {p.after:.4g} "
+            f"({totals.describe_basis(from_counts=p.from_counts)}; worst {p.worst.name} "
+            f"{p.worst.value:.4g}, best {p.best.name} {p.best.value:.4g})"
+            for name, p in sorted(after.personalized.items())
+        )
+        yield Event(reason="Personalized", message=f"fine-tuned by its participants: {shown}"[:900])
+
+
+def _is_evaluated(status: RoundStatus) -> bool:
+    states = [e.state for e in status.evaluation]
+    is_adding = scoring.is_pending(status, [Role.EVALUATE])
+    return "Reported" in states and not any_open(status.evaluation) and not is_adding
+
+
+def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[Event]:
+    """Events for metrics that the spec names but no evaluator measured."""
+    asked = {
+        "spec.stop.metric": spec.stop.metric if spec.stop is not None else None,
+        "spec.keep.metric": spec.keep.metric,
+    }
+    for field, metric in asked.items():
+        if metric is None or metric in status.metrics:
+            continue
+        near = difflib.get_close_matches(metric, status.metrics, n=1)
+        remedy = f"did you mean {near[0]}?" if near else "have evaluate() return it"
+        measured = ", ".join(sorted(status.metrics)) or "none"
+        text = f"{field}: {metric} was not measured in round {number} (got: {measured}); {remedy}"
+        yield Event(reason="MetricMissing", message=text[:900], warning=True)
+
+
+def _failure_events(
+    what: str,
+    before: Sequence[TaskStatus],
+    after: Sequence[TaskStatus],
+    states: Sequence[str] = ("Failed",),
+) -> Iterator[Event]:
+    olds = {x.name: x.state for x in before}
+    for e in after:
+        if e.state in states and olds.get(e.name) != e.state:
+            text = f"{what} {e.name}: {e.message}"
+            yield Event(reason=e.reason or "EvaluationFailed", message=text, warning=True)

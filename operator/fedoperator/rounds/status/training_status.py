@@ -1,0 +1,60 @@
+"""Computes the status of a training from its rounds: progress, metrics, and why it waits."""
+
+from fedoperator.api.round import FederatedRound, Rounds
+from fedoperator.api.status import (
+    TrainingStatus,
+)
+from fedoperator.api.training import Training
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.jobs import queueing
+from fedoperator.rounds.model import model_fetch
+from fedoperator.rounds.participants import contributions, quarantine
+from fedoperator.rounds.privacy import guarantee_status, privacy_budget
+from fedoperator.rounds.status import conditions, status_fields, training_phase
+
+
+def build(context: Context, rounds: Rounds) -> TrainingStatus:
+    """The new status of the training; equal to the old status if nothing changed."""
+    training, now = context.training, context.now
+    old, spec = training.status, training.spec
+    current = rounds[max(rounds)]
+    names = {p.name for p in spec.participants}
+    out = {n: until for n, until in quarantine.list_excluded(current).items() if n in names}
+    update: dict[str, object] = {
+        "round": max(old.round, current.spec.round),
+        "started_at": old.started_at or now,
+        "base": model_fetch.find_base(training, rounds.values()),
+        "participants": status_fields.count_participants(current.status.participants, len(out)),
+        "quarantine": status_fields.format_quarantine(out),
+        "personalized": current.status.personalized,
+        "lost_updates": status_fields.count_lost_updates(training, rounds) or None,
+    }
+    if queueing.must_leave_resident_pods(context, rounds.values()):
+        update["pods"] = "PerRound"
+    update |= status_fields.build_folder_fields(
+        training, rounds.values()
+    ) | status_fields.build_metric_fields(training, rounds)
+    update |= status_fields.build_model_fields(training, rounds)
+    new = old.replace(**update)
+    phase, problem = training_phase.determine_phase(context, rounds)
+    if phase == "Succeeded" and not spec.only_evaluates:
+        problem = contributions.qualify(problem, contributions.describe_absent(spec, current))
+    return conditions.set_phase(context, new, phase, problem).replace(
+        progress=f"{new.published_rounds}/{spec.rounds}",
+        reported=status_fields.format_reported(training, current, phase),
+        score=status_fields.format_score(training, new.metrics),
+        epsilon=privacy_budget.format_spent(spec, current) or old.epsilon,
+        guarantee=guarantee_status.build(context, rounds.values()),
+    )
+
+
+def restore(training: Training, rnd: FederatedRound) -> Training:
+    """Rebuild a training's status from a round, after somebody erased the status."""
+    number = rnd.spec.round
+    update = {
+        "round": number,
+        **status_fields.build_folder_fields(training, [rnd]),
+        **status_fields.build_metric_fields(training, {number: rnd}),
+        **status_fields.build_model_fields(training, {number: rnd}),
+    }
+    return training.replace(status=training.status.replace(**update))
