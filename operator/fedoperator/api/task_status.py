@@ -102,7 +102,7 @@ class TaskStatus(StatusModel):
         """Drop empty fields, which for 1,000 participants take more space than their digests."""
         kept = {key: v for key, v in dump(self).items() if v not in ("", {}) and v is not None}
         if not self.failures:
-            del kept["failures"]
+            kept.pop("failures", None)
         return kept
 
     @property
