@@ -1,4 +1,4 @@
-"""Writes the panels of `generate.panels` as two dashboards, with Grafana's Python library."""
+"""Writes `training_panels` and `operator_panels` as dashboards, with Grafana's Python library."""
 
 import itertools
 import json
@@ -37,7 +37,7 @@ from grafana_foundation_sdk.models.dashboard import (
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
 from fedoperator.api.status import Phase
-from generate import panels
+from generate import operator_panels, panels, training_panels
 
 SOURCE = DataSourceRef(type_val="prometheus", uid="${datasource}")
 BUILDERS: Mapping[str, Any] = {
@@ -61,7 +61,7 @@ ROUND_PUBLISHED = f"max(changes(fedtrain_global_model_round{panels.OF_TRAINING}[
 
 
 def training() -> dashboard.Dashboard:
-    page = _page("training", "fedtrain: a training", panels.TRAINING)
+    page = _page("training", "fedtrain: a training", training_panels.TRAINING)
     page.with_variable(_labels("namespace", "fedtrain_training_phase"))
     page.with_variable(_labels("training", 'fedtrain_training_phase{namespace="$namespace"}'))
     everything = VariableOption(text=["All"], value=["$__all"])
@@ -74,7 +74,7 @@ def training() -> dashboard.Dashboard:
 
 
 def operator() -> dashboard.Dashboard:
-    return _page("operator", "fedtrain: all trainings", panels.OPERATOR)
+    return _page("operator", "fedtrain: all trainings", operator_panels.OPERATOR)
 
 
 def _page(

@@ -154,7 +154,7 @@ def test_every_series_is_shown_somewhere(exported):
     ours = {name for name in exported if name.startswith("fedtrain_")}
     parts_of_histograms = {n for n in ours if n.endswith(("_sum", "_count"))}
     hidden = ", ".join(sorted(ours - parts_of_histograms - shown))
-    assert not hidden, f"no panel shows {hidden}; add one in generate/panels.py"
+    assert not hidden, f"no panel shows {hidden}; add one in generate/*_panels.py"
     assert ours - parts_of_histograms == {n for n in shown if n.startswith("fedtrain_")}
 
 
