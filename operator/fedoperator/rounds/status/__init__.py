@@ -1,1 +1,13 @@
-"""What a training reports, and why it waits."""
+"""What a training reports, and why it waits. Start at `training_status`, which builds the status.
+
+- `status_fields`: the counts, metrics and models in the status, and kubectl's columns.
+- `training_phase`: whether the training runs, is suspended, has succeeded or has failed.
+- `blockers`: what is stuck, and so why a training is blocked.
+- `conditions`: the conditions that `kubectl wait`, Helm and Flux read.
+- `output_status`: the status while spec.output is checked or written.
+- `events`: the Kubernetes events for each change.
+- `round_warnings`: signs that something is wrong in a published round.
+- `activity`: how far the running tasks are, which `activity_text` puts into words.
+- `expected_end`: when the round and the training will probably end.
+- `time_accounting`: how long each phase took, and how much GPU time it used.
+"""
