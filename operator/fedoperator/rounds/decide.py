@@ -126,7 +126,13 @@ def _continue_training(context: Context, stored: Rounds) -> tuple[TrainingStatus
     context = replace(context, prepared=exchange_setup.is_done(context, rounds.values()))
     rounds = _advance_rounds(context, rounds)
     rounds = _request_preparation(context, rounds)
-    return _compute_status(context, rounds)
+    status, rounds = _compute_status(context, rounds)
+    training = context.training
+    if status.pods != training.status.pods:
+        # A queue has just turned resident pods off. Start over, so that nothing waits for a hub.
+        training = training.replace(status=training.status.replace(pods=status.pods)).with_pins()
+        return _continue_training(replace(context, training=training, prepared=False), stored)
+    return status, rounds
 
 
 def _continue_output(
