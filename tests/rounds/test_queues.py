@@ -274,6 +274,21 @@ def test_a_resident_training_whose_hub_a_default_queue_captures_continues_per_ro
     assert_finishes_per_round(cluster)
 
 
+def test_a_training_that_gives_up_resident_pods_does_not_wait_for_a_lost_hub():
+    cluster = a_resident_cluster().settle().succeed_all(Role.PREPARE)
+    init = cluster.task("north", Role.INIT)
+    cluster.mark_queued(init)
+    cluster.admit(init)
+    cluster.succeed(init)
+    del cluster.jobs[cluster.hub]
+
+    plan = cluster.reconcile()
+
+    assert [workload.key.role for workload in plan.create] == [Role.TRAIN] * 3
+    assert cluster.round(0).status.prepare.state == "Reported"
+    assert_finishes_per_round(cluster)
+
+
 def test_resident_pods_finish_their_tasks_before_they_make_room_for_a_queued_one():
     cluster = a_resident_cluster(quorum={"minimum": 3, "deadline": "10m"}, retries=0).in_round(1)
     north, south, east = map(cluster.task, ("north", "south", "east"))

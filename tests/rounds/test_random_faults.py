@@ -152,7 +152,9 @@ class RandomFaults:
             if self.rng.random() < 0.8:
                 self.cluster.fail(self.rng.choice(live), Failure.DATA, "SeedsInvalid")
             else:
-                name = self.rng.choice(self.cluster.round().status.candidates).name
+                # After the hub has lost its reports, an earlier round's opening is active again.
+                opened = self.cluster.round(max(key.round for key in live))
+                name = self.rng.choice(opened.status.candidates).name
                 holder = self.rng.choice(live)
                 self.cluster.fail(holder, Failure.VERDICTS, "NotSigned", unsigned=[name])
 
@@ -336,12 +338,15 @@ def test_random_faults_with_shared_noise_end_within_the_rounds_of_the_budget(
         ("more-1394", False),
         ("held-3768", False),
         ("december-1-118", True),
+        ("held-176", True),
+        ("held-194", True),
     ],
 )
 def test_a_fault_sequence_that_once_failed_now_finishes(seed: str, seals: bool) -> None:
     """The hub waits in a queue in the simulations 701 and 898. Simulation 1394 has a round that
     `decide` no longer reads, and simulation 3768 has two aggregators. In simulation 118 a key
-    holder fails while the hub is missing.
+    holder fails while the hub is missing, and in 176 a queue turns resident pods off at such a
+    time. In simulation 194 a key holder refuses an update of a round that is already published.
     """
     cluster = RandomFaults(a_resident_cluster, seed, seals=seals).run()
     assert cluster.training.status.phase == "Succeeded"
