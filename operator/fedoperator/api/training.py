@@ -28,7 +28,12 @@ from fedoperator.api.initial_model import Init, InitialModel
 from fedoperator.api.metric_names import guess_less_is_better
 from fedoperator.api.network import Network
 from fedoperator.api.output import Output
-from fedoperator.api.participant import Participant
+from fedoperator.api.participant import (  # noqa: F401 (programs import the spec's parts from here)
+    Data,
+    Participant,
+    ParticipantData,
+    Scratch,
+)
 from fedoperator.api.participation import Quarantine, Quorum, Seed, Selection, Weight
 from fedoperator.api.personalization import Ditto, FineTune, Personalization
 from fedoperator.api.privacy import HEAD_SAMPLE_RATE, SAMPLE_RATE, Budget, Privacy
