@@ -137,15 +137,17 @@ def test_a_kill_never_leaves_an_incomplete_published_folder(
     prepared: tuple[Any, int, str], step: int
 ) -> None:
     federation, calls, _ = prepared
-    seen = set()
-    for at in range(calls - 26, calls, step):
+    seen: list[bool] = []
+    at = calls
+    while seen.count(False) * step < 6:  # go back to a few calls before the rename
+        at -= step
         copy = moved(federation, f"whole-{step}-{at}")
         assert signalled(copy, at).code == -9
-        seen.add((copy.root / "global/1/1").exists())
+        seen.append((copy.root / "global/1/1").exists())
         for folder in (copy.root / "global").glob("1/[0-9]*"):
             assert sorted(path.name for path in Path(folder).iterdir()) == [
                 "manifest.json",
                 "model.safetensors",
                 "schema.json",
             ]
-    assert seen == {False, True}, "kills on both sides of the rename"
+    assert set(seen) == {False, True}, "kills on both sides of the rename"
