@@ -93,6 +93,15 @@ def test_control_codes_in_texts_are_shown_and_have_no_effect(
         assert not any(line.startswith("round 9/9") for line in said.splitlines())
 
 
+def test_a_table_looks_the_same_on_a_terminal_and_in_a_pipe(
+    run: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    main.main(["diff", str(run), str(run)])
+    piped = capfd.readouterr().out
+    assert "ROUND  MODEL" in piped
+    assert on_a_terminal("diff", run, run).splitlines() == piped.splitlines()
+
+
 def test_logs_keep_colours_on_a_terminal_and_all_bytes_in_a_pipe(
     run: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

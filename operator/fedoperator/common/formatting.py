@@ -4,10 +4,13 @@ import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
+from fedoperator.common import escape
 
-def align_columns(headers: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:
-    """A table with left-aligned columns and two spaces between them, like the tables of kubectl."""
-    upper = [head.upper() for head in headers]
+
+def align_columns(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> list[str]:
+    """A table with left-aligned columns like those of kubectl, escaped for a terminal."""
+    upper = [escape.line(head).upper() for head in headers]
+    cells = [["" if cell is None else escape.line(str(cell)) for cell in row] for row in rows]
     widths = [max(len(row[i]) for row in (upper, *cells)) for i in range(len(headers))]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
@@ -45,6 +48,11 @@ def pluralize(count: int, noun: str) -> str:
 def format_metrics(metrics: Mapping[str, float], separator: str = "  ") -> str:
     """Metrics sorted by name: `accuracy 0.943  loss 0.21`."""
     return separator.join(f"{name} {value:.4g}" for name, value in sorted(metrics.items()))
+
+
+def format_score(value: float | None) -> str:
+    """A table cell: a metric's value, or a dash if it was not measured."""
+    return "-" if value is None else f"{value:.4g}"
 
 
 def format_ranges(numbers: Iterable[int]) -> str:

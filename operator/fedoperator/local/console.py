@@ -27,7 +27,7 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import blockers
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts import gain, gain_text, guarantee, main_metric, memorization
+from fedoperator.verdicts import comparison, gain, gain_text, guarantee, main_metric, memorization
 from fedtrain.contract import (
     ANSWERS_FOLDER,
     Role,
@@ -419,17 +419,10 @@ def format_figures(
     """The participants' figures as a table. `source` says where they were read, and `locate_model`
     how to get a participant's adapted model."""
     columns = _list_columns(found)
-    metrics = sorted({name for own in found.values() for c in columns for name in getattr(own, c)})
-    rows = [
-        [
-            escape.line(metric),
-            name,
-            *(baselines_table.format_value(getattr(own, c).get(metric)) for c in columns),
-            "-" if own.epsilon is None else format_epsilon(own.epsilon),
-        ]
-        for metric in metrics
-        for name, own in found.items()
-    ]
+    rows = []
+    for row in comparison.list_rows(found, columns):
+        spent = found[row.participant].epsilon
+        rows.append([*row.format_cells(), "-" if spent is None else format_epsilon(spent)])
     lines = []
     if rows:
         title = "Each participant's models, measured on its own data:"
@@ -466,7 +459,6 @@ def format_baselines(training: Training) -> list[str]:
     table = baselines_table.tabulate(training, baselines_table.TERMINAL_ROWS)
     if table is None:
         return []
-    rows = [[escape.line(cell) for cell in row] for row in table.rows]
-    lines = align_columns(table.headers, rows) if rows else []
+    lines = align_columns(table.headers, table.rows) if table.rows else []
     verdicts = format_gains(gain.judge_training(training))
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from fedoperator.api.baseline_status import COLUMNS, Baselines, Scores
 from fedoperator.api.training import Training
 from fedoperator.rounds.scores import totals
+from fedoperator.verdicts import comparison
 
 TERMINAL_ROWS = 20
 """Number of participants that a terminal lists by name."""
@@ -27,13 +28,12 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
     if baselines is None:
         return None
     columns = list_columns(training)
-    participants = baselines.participants
-    listed: list[tuple[str, Scores]] = [(row.name, row) for row in participants[:limit]]
-    metrics = sorted({name for row in participants for c in columns for name in getattr(row, c)})
+    everyone = {row.name: row for row in baselines.participants}
+    listed: dict[str, Scores] = {row.name: row for row in baselines.participants[:limit]}
     rows = [
-        (metric, name, *(format_value(getattr(scores, c).get(metric)) for c in columns))
-        for metric in metrics
-        for name, scores in [*listed, *_list_total(baselines, metric)]
+        row.format_cells()
+        for metric in comparison.list_metrics(everyone, columns)
+        for row in comparison.list_rows(listed | _find_total(baselines, metric), columns, metric)
     ]
     notes = [*list_caveats(training, limit), *_explain_gaps(baselines, columns, limit)]
     if not rows and not notes and baselines.round:
@@ -68,17 +68,13 @@ def list_caveats(training: Training, limit: int) -> Iterator[str]:
         yield "Training alone includes the rounds that the federation abandoned."
 
 
-def _list_total(baselines: Baselines, metric: str) -> list[tuple[str, Scores]]:
+def _find_total(baselines: Baselines, metric: str) -> dict[str, Scores]:
     """The row below several participants, with a name that none of them can have."""
     if len(baselines.participants) < 2:
-        return []
+        return {}
     if baselines.has_totals(metric):
-        return [(f"({totals.OVER_RECORDS})", baselines.from_counts)]
-    return [(f"({totals.MEAN})", baselines.mean)]
-
-
-def format_value(value: float | None) -> str:
-    return "-" if value is None else f"{value:.4g}"
+        return {f"({totals.OVER_RECORDS})": baselines.from_counts}
+    return {f"({totals.MEAN})": baselines.mean}
 
 
 def _explain_gaps(baselines: Baselines, columns: list[str], limit: int) -> Iterator[str]:

@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from fedoperator.common import escape
-from fedoperator.common.formatting import align_columns, pluralize
-from fedoperator.report.baselines_table import TERMINAL_ROWS, format_value
-from fedoperator.verdicts import gain_text, main_metric
+from fedoperator.common.formatting import align_columns, format_score, pluralize
+from fedoperator.report.baselines_table import TERMINAL_ROWS
+from fedoperator.verdicts import comparison, gain_text, main_metric
 from fedoperator.verdicts.gain import Gains
 from fedoperator.verdicts.main_metric import Goal
 from fedoperator.verdicts.measured import Measured
@@ -27,9 +27,10 @@ def format_table(
     names = list(rows if len(rows) <= TERMINAL_ROWS else {**gains.participants, **rows})
     headers = ["participant", "test records", *columns] + ["verdict"] * bool(gains.participants)
     cells = []
-    for name in names[:TERMINAL_ROWS]:
+    listed = {name: rows[name] for name in names[:TERMINAL_ROWS]}
+    for row in comparison.list_rows(listed, columns, metric):
+        name, scores = row.participant, map(format_score, row.values)
         count, found = rows[name].records.get("together"), gains.participants.get(name)
-        scores = (format_value(getattr(rows[name], column).get(metric)) for column in columns)
         verdict = gain_text.name_verdict(found) if found else "-"
         cells.append([name, f"{count:,}" if count else "-", *scores, verdict][: len(headers)])
     lines = [f"{metric} on each participant's own test data:", *align_columns(headers, cells)]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.common import escape
-from fedoperator.common.formatting import align_columns
+from fedoperator.common.formatting import align_columns, format_score
 from fedtrain.contract import drop_memorization
 
 TITLE = "Scores by participant"
@@ -30,7 +30,7 @@ def tabulate(training: Training, records: Sequence[FederatedRound | None]) -> Sc
         return None
     names = sorted({name for task in tasks for name in drop_memorization(task.metrics)})
     rows = [
-        (task.name, str(task.samples or "-"), *(_format(task.metrics.get(n)) for n in names))
+        (task.name, str(task.samples or "-"), *(format_score(task.metrics.get(n)) for n in names))
         for task in tasks
         if task.metrics
     ]
@@ -48,13 +48,8 @@ def format_lines(table: ScoresTable | None, limit: int = 20) -> list[str]:
     """The table for a terminal, with up to `limit` rows and as many notes."""
     if table is None or not (table.rows or table.notes):
         return []
-    headers = [escape.line(header) for header in table.headers]
-    lines = align_columns(headers, table.rows[:limit]) if table.rows else []
+    lines = align_columns(table.headers, table.rows[:limit]) if table.rows else []
     lines += map(escape.line, table.notes[:limit])
     if more := len(table.rows[limit:]) + len(table.notes[limit:]):
         lines.append(f"and {more} more participants, which `fedtrain describe --all` shows")
     return ["", f"{TITLE}:", *lines]
-
-
-def _format(value: float | None) -> str:
-    return "-" if value is None else f"{value:.4g}"

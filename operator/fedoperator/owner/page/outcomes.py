@@ -7,10 +7,10 @@ from fedoperator.owner.page.values import Outcome, SitePage
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Cell, Code, Exact, Raw, element, join
 from fedoperator.report.widgets import paragraph
-from fedoperator.verdicts import gain, gain_text
+from fedoperator.verdicts import comparison, gain, gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
-from fedtrain.contract import Memorization, drop_memorization
+from fedtrain.contract import Memorization
 
 _MEANING = (
     "Alone is the model that this training started from, trained further by your site on its own "
@@ -84,16 +84,12 @@ def _render_outcome(outcome: Outcome) -> Raw:
 
 def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
     scores = outcome.scores[participant]
-    named = {"Before training#": scores.initial} if scores.initial else {}
-    named |= {"Alone#": scores.alone, "Together#": scores.together}
-    headers, columns = ("Score", *named, "Verdict"), named.values()
+    titles = {"initial": "Before training#"} if scores.initial else {}
+    titles |= {"alone": "Alone#", "together": "Together#"}
+    headers = ("Score", *titles.values(), "Verdict")
     rows: list[list[Cell]] = [
-        [
-            metric,
-            *(Exact(one.get(metric)) for one in columns),
-            _name_verdict(scores, metric, outcome.criterion),
-        ]
-        for metric in sorted({metric for one in columns for metric in drop_memorization(one)})
+        [row.metric, *map(Exact, row.values), _name_verdict(scores, row.metric, outcome.criterion)]
+        for row in comparison.list_rows({participant: scores}, list(titles))
     ]
     verdict = f"{participant}: {finding.verdict}" if len(outcome.scores) > 1 else finding.verdict
     key, caption = f"scores-{outcome.uid}-{participant}", f"On the test data of {participant}"

@@ -4,11 +4,10 @@ import argparse
 from datetime import datetime
 from pathlib import Path
 
-from fedoperator.cli import parsing
+from fedoperator.cli import parsing, table
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.common.formatting import align_columns
 from fedoperator.report import sites_table
 from fedoperator.report.sites_table import SiteView
 from fedoperator.runtime.run_directory import RunDir
@@ -50,9 +49,9 @@ def run(options: argparse.Namespace) -> int:
 
 
 def print_sites(views: list[SiteView], now: datetime, *, of_one_training: bool = False) -> None:
-    """Print the table and the problems; as plain text, because rich is slow with 500 rows."""
+    """Print the table and the problems."""
     headers, rows = sites_table.tabulate(views, now, of_one_training=of_one_training)
-    print("\n".join(align_columns(headers, rows)))
+    table.print_table(headers, rows)
     if problems := list(sites_table.list_problems(views)):
         print("", *map(escape.line, problems[:_MAX_PROBLEMS]), sep="\n")
     if len(problems) > _MAX_PROBLEMS:

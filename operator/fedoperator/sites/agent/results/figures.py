@@ -22,7 +22,7 @@ from fedoperator.sites.records import base_cache, nofollow, storage
 from fedoperator.sites.records.results.final_models import Figures
 from fedoperator.sites.records.results.history import Entry, FineTuning, Measurements
 from fedoperator.sites.records.results.lines import describe_shortfall
-from fedoperator.verdicts import gain_text
+from fedoperator.verdicts import comparison, gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
@@ -197,10 +197,9 @@ def render_section(
     is_adapted = any(own.adapted for own in figures.values())
     columns = (*COLUMNS, "adapted") if is_adapted else COLUMNS
     rows = [
-        model_card.format_row((metric, name, *(_format(getattr(own, c), metric) for c in columns)))
+        model_card.format_row(row.format_cells())
         for name, own in figures.items()
-        for metric in sorted({metric for column in columns for metric in getattr(own, column)})
-        if metric not in contract.MEMORIZATION_METRICS
+        for row in comparison.list_rows({name: own}, columns)
     ]
     lines = ["", "## At this site", ""]
     if shortfall := describe_shortfall(entry.reason):
@@ -242,10 +241,6 @@ def describe_counts(role: str, counts: RecordCounts) -> str:
     if counts.failed:
         text += f"; {counts.failed} passes over a record failed and counted as zero"
     return text
-
-
-def _format(metrics: Mapping[str, float], name: str) -> str:
-    return f"{metrics[name]:.4g}" if name in metrics else "-"
 
 
 def _explain_gaps(entry: Entry, figures: Mapping[str, Figures]) -> Iterator[str]:
