@@ -8,6 +8,7 @@ from peft import LoraConfig, get_peft_model
 from safetensors.torch import load_file, save_file
 from transformers import AutoConfig, AutoModelForCausalLM, BitsAndBytesConfig
 
+from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import BASE_ENV
 from fedtrain.hf import merge, merge_blocks
 from fedtrain.hf.merge_method import choose_method
@@ -188,7 +189,7 @@ def test_a_merge_of_the_whole_model_first_says_why_and_agrees_with_its_check(
         merge.merge(folder, tmp_path / "out", "fp32", str(base))
     (line,) = (line for line in capsys.readouterr().err.splitlines() if "whole model" in line)
     assert cause in line
-    assert f"{needed / 2**20:.1f} MiB" in line
+    assert f"about {format_bytes(needed)} of memory" in line
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import peft
 import transformers
 
 from fedtrain.common import installation
+from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import SCHEMA_FILE
 from fedtrain.files import base_fingerprint
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
@@ -40,10 +41,8 @@ class MergeMethod:
     def describe_loading(self) -> str:
         if self.memory is None:
             size = "4 bytes of memory for each parameter"
-        elif self.memory < 2**30:
-            size = f"{self.memory / 2**20:.1f} MiB of memory"
         else:
-            size = f"{self.memory / 2**30:.1f} GiB of memory"
+            size = f"{format_bytes(self.memory)} of memory"
         what = f"the merge loads the whole model, because {self.reason}"
         return f"{what}; that takes about {size} beside the libraries"
 

@@ -9,6 +9,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import (
     HEAD_CONFIG_FILE,
     OUTPUT_CHECKED,
@@ -89,7 +90,7 @@ def _try_model(
     if staging.parent != folder and not is_small and size > shutil.disk_usage(staging).free:
         what = f"the claim {task.claim} cannot rename, so the model is first written to /tmp"
         remedy = "request ephemeral-storage in spec.output.resources"
-        yield "OutputMayNotFit", f"{what}, which has less than {_format(size)} free; {remedy}"
+        yield "OutputMayNotFit", f"{what}, which has less than {format_bytes(size)} free; {remedy}"
 
 
 def _compare_memory(model: Path, source: Path | None, size: int | None) -> Iterator[Doubt]:
@@ -98,7 +99,7 @@ def _compare_memory(model: Path, source: Path | None, size: int | None) -> Itera
     if source is None or size is None:
         yield _describe_unknown(source)
     elif shortage := merge_check.find_shortage(model, source):
-        needed, limit = map(_format, shortage)
+        needed, limit = map(format_bytes, shortage)
         what = f"the merge needs about {needed} of memory, but may use only {limit}"
         yield "OutputMayLackMemory", f"{what}; raise the memory in spec.output.resources"
 
@@ -152,13 +153,10 @@ def _compare_space(task: OutputTask, folder: Path, size: int, *, is_exact: bool)
     space = shutil.disk_usage(folder)
     if space.total == 0 or size <= space.free:  # a bucket may report no size
         return
-    what = f"the model takes about {_format(size)}, but the claim {task.claim} has"
+    what = f"the model takes about {format_bytes(size)}, but the claim {task.claim} has"
     if is_exact and size > space.total:
         remedy = f"enlarge it, choose another spec.output.claimName, {volume.WAY_OUT}"
-        raise ExchangeError(OUTPUT_FULL, f"{what} only {_format(space.total)} in all; {remedy}")
+        total = format_bytes(space.total)
+        raise ExchangeError(OUTPUT_FULL, f"{what} only {total} in all; {remedy}")
     remedy = "enlarge it or free some space before the last round ends"
-    yield "OutputMayNotFit", f"{what} {_format(space.free)} free; {remedy}"
-
-
-def _format(size: int) -> str:
-    return f"{size / 2**30:.1f} GiB" if size >= 2**30 else f"{size / 2**20:.1f} MiB"
+    yield "OutputMayNotFit", f"{what} {format_bytes(space.free)} free; {remedy}"

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from fedtrain.common.limits import read_memory_limit
+from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import GPUS_ENV
 from fedtrain.errors import TryAgain
 from fedtrain.log import log
@@ -167,9 +168,9 @@ def _count_given() -> int:
 def _describe_devices(*, use_gpus: bool) -> str:
     """The GPUs that torch sees, or else the CPU, with their memory."""
     if not use_gpus or not (cards := _list_cards()):
-        return f"the CPU ({_format_size(read_memory_limit())})"
+        return f"the CPU ({format_bytes(read_memory_limit())})"
     kinds = collections.Counter((card.name, card.total_memory) for card in cards)
-    return ", ".join(f"{n} x {name} ({_format_size(size)})" for (name, size), n in kinds.items())
+    return ", ".join(f"{n} x {name} ({format_bytes(size)})" for (name, size), n in kinds.items())
 
 
 def _list_cards() -> list[Any]:
@@ -206,10 +207,3 @@ def _find_device_type(parameter: Any) -> str:
 
 def _format_gpus(count: int) -> str:
     return "1 GPU" if count == 1 else f"{count} GPUs"
-
-
-def _format_size(size: int) -> str:
-    for unit, shift in (("GiB", 30), ("MiB", 20), ("KiB", 10)):
-        if size >> shift:
-            return f"{size / (1 << shift):.1f} {unit}"
-    return f"{size} B"
