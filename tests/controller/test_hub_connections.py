@@ -122,20 +122,6 @@ async def test_the_operator_waits_only_once_for_a_silent_hub(monkeypatch):
             lines.forget(KEY)
 
 
-async def test_a_training_with_a_silent_hub_can_be_suspended(monkeypatch):
-    monkeypatch.setattr(hub_connections, "SYNC_TIMEOUT", 0.1)
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        monkeypatch.setattr(contract, "HUB_PORT", silent.getsockname()[1])
-        lines = hub_connections.HubConnections(lambda key: None)
-        try:
-            suspended = a_resident_training(suspend=True)
-            assert await lines.get_reports(KEY, suspended, [JOB], pods) == ((), None)
-            with pytest.raises(errors.HubUnreachable):
-                await lines.get_reports(KEY, a_resident_training(), [JOB], pods)
-        finally:
-            lines.forget(KEY)
-
-
 @pytest.mark.linux  # macOS has only one loopback address
 async def test_a_hub_that_was_evicted_is_found_where_its_new_pod_is(monkeypatch):
     """The new pod of an evicted hub belongs to the same Job, so the Job's uid is the same."""

@@ -3,7 +3,7 @@
 import pytest
 
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.status import blockers
+from fedoperator.rounds.status import stuck_tasks
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training, sealed
@@ -48,13 +48,13 @@ def test_retries_of_a_task_that_holds_the_round_do_not_unblock_it(role, make):
     for _ in range(3):
         fail(cluster, role)
         assert state(cluster) == ("Blocked", "Broken")
-        assert not blockers.is_trying_again(cluster.round().status)
+        assert not stuck_tasks.is_trying_again(cluster.round().status)
         retry(cluster)
         assert state(cluster) == ("Blocked", "Broken")
         cluster.mark_ready(cluster.active_tasks(role)[0])
         assert state(cluster.settle()) == ("Blocked", "Broken")
         assert "trying again" in cluster.training.status.message
-        assert blockers.is_trying_again(cluster.round().status)
+        assert stuck_tasks.is_trying_again(cluster.round().status)
     assert [event.reason for event in cluster.events if event.warning] == ["Broken"]
     cluster.succeed(cluster.active_tasks(role)[0])
     assert cluster.settle().training.status.phase != "Blocked"
@@ -67,7 +67,7 @@ def test_a_retry_that_had_to_wait_for_a_node_does_not_unblock_it_either():
     (task,) = cluster.active_tasks()
     cluster.fail_to_start(task, "Unschedulable")
     assert state(cluster.settle()) == ("Blocked", "Unschedulable")
-    assert not blockers.is_trying_again(cluster.round().status)
+    assert not stuck_tasks.is_trying_again(cluster.round().status)
     cluster.mark_ready(task)
     assert state(cluster.settle()) == ("Blocked", "Broken")
 

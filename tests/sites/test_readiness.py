@@ -62,7 +62,7 @@ def five_sites(hosted=(), minimum: int = 5, **changes) -> WithSites:
         (None, "SiteAway", "away: coast"),
         ("Pending", "ConsentMissing", "waiting for consent: coast"),
         ("Refused", "ConsentRefused", "refused: coast"),
-        ("Given", "SiteNotReady", "not ready: coast"),
+        ("Given", "SiteNotReady", "still checking or not ready: coast"),
     ],
 )
 def test_the_first_round_waits_for_the_quorum_and_names_the_others(consent, reason, words):

@@ -126,7 +126,7 @@ def test_five_sites_spend_nothing_until_the_last_one_is_ready(stack, tmp_path, m
 
     wait_for("(4 of 5 participants); waiting for consent: coast")
     allow(monkeypatch, agents["coast"], "coast", f"--out={tmp_path / 'coast'}")
-    wait_for("(4 of 5 participants); not ready: coast")
+    wait_for("(4 of 5 participants); still checking or not ready: coast")
     privacy("limit", 3, "--out", tmp_path / "coast")
     assert run.ends(300) == 0, run.text
     totals = [read_total(tmp_path / name) for name in names]

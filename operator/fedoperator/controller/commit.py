@@ -100,7 +100,7 @@ class Committer:
         unwritten = [rnd for rnd in rounds if rnd.spec.round not in written_rounds]
         await self._check_rounds_unchanged(training, unwritten, create, delete)
         acted = await self._create_workloads(training, create, cache)
-        acted |= await self._delete_jobs(training, delete, cache)
+        acted |= await self._delete_jobs(stored["metadata"], delete, cache.undeletable_jobs)
         if before is not None and should_prune:
             await self._prune_rounds(training, before)
             cache.pruned_before = before
@@ -121,6 +121,20 @@ class Committer:
         meta = stored["metadata"]
         self._log_write("status", meta["namespace"], meta["name"], phase=new["phase"])
         return written
+
+    async def update_round(self, namespace: str, rnd: FederatedRound) -> None:
+        """Write the status of an existing round, without a plan."""
+        self._require_leadership()
+        await self._cluster.put_round_status(namespace, rnd)
+        self._log_write("record", namespace, rnd.name, phase=rnd.status.phase)
+
+    async def stop_jobs(self, stored: Object, running: Sequence[WorkloadStatus]) -> None:
+        """Delete Jobs without a plan. Raises Conflict if the training has changed."""
+        await self._check_training_unchanged(stored)
+        # In batches, so that protected Jobs don't use up `MAX_REJECTIONS` before the others' turn.
+        for start in range(0, len(running), MAX_CONCURRENT_REQUESTS):
+            batch = running[start : start + MAX_CONCURRENT_REQUESTS]
+            await self._delete_jobs(stored["metadata"], batch, set())
 
     async def record_identity(self, stored: Object) -> Object:
         """Annotate the training, and return it as stored. Raises RequestRejected and Conflict."""
@@ -286,11 +300,11 @@ class Committer:
         return created
 
     async def _delete_jobs(
-        self, training: Training, wanted: Sequence[WorkloadStatus], cache: TrainingCache
+        self, meta: Object, wanted: Sequence[WorkloadStatus], undeletable: set[str]
     ) -> bool:
         """Delete Jobs in batches. Returns whether one was deleted or is left for the next commit.
         A Job that a policy protects is reported in an event, and does not hold up the others."""
-        acted, namespace = False, training.namespace
+        acted, namespace = False, meta["namespace"]
         remaining = [job for job in wanted if not job.deleting]
         warnings: list[Event] = []
         # Stop after a few rejections, as each may have waited for a webhook to time out.
@@ -301,14 +315,14 @@ class Committer:
             outcomes = await asyncio.gather(*deletions, return_exceptions=True)
             for job, error in zip(batch, outcomes, strict=True):
                 if isinstance(error, errors.RequestRejected):
-                    cache.undeletable_jobs.add(job.uid)
+                    undeletable.add(job.uid)
                     message = f"Job {job.name!r} is no longer needed but cannot be deleted: {error}"
                     warnings.append(Event(reason=error.reason, message=message, warning=True))
                 elif error is not None:
                     raise error
                 else:
                     acted = True
-        await self.post_events(training, warnings[:1])
+        await self.post_events_about(meta, warnings[:1])
         return acted or bool(remaining)
 
     async def _prune_rounds(self, training: Training, before: int) -> None:

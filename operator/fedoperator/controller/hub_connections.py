@@ -61,8 +61,8 @@ class HubConnections:
             timeout > 0 and await asyncio.to_thread(client.wait_for_sync, timeout)
         )
         if not is_synced or client.is_lost():
-            # Nobody can be late in a finished or suspended training, so it needs no reports.
-            if training.status.has_ended_rounds or training.spec.suspend:
+            # Nobody can be late in a finished training, so it needs no reports.
+            if training.status.has_ended_rounds:
                 return client.reports(), None
             message = client.problem or f"the hub at {client.address[0]} is not responding"
             remedy = f"allow the operator's pods to reach its port {contract.HUB_PORT}"

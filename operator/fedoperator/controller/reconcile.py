@@ -13,14 +13,14 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from fedoperator.api import site as site_api
-from fedoperator.api.base import Condition, truncate_time
+from fedoperator.api.base import truncate_time
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.round import FederatedRound, parse_round_number, round_name
 from fedoperator.api.site import SiteStatus
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import validate
-from fedoperator.controller import identity, job_observer, ownership, stale_list
+from fedoperator.controller import halt, identity, job_observer, ownership, stale_list
 from fedoperator.controller.cache import TTL, TrainingCache
 from fedoperator.controller.commit import Committer
 from fedoperator.controller.hub_connections import HubConnections
@@ -38,10 +38,13 @@ from fedoperator.rounds.decide import decide
 from fedoperator.rounds.jobs import admission, job_retention, resident_pods
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import STARTUP_GRACE, Observed, Problem
-from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import readiness
 from fedoperator.rounds.status import activity, events, training_status
-from fedoperator.rounds.status.conditions import add_health_conditions, observe_edit
+from fedoperator.rounds.status.conditions import (
+    get_blocking_reason,
+    is_halted,
+    observe_edit,
+)
 
 FULL_INTERVAL_PARTICIPANTS = 100
 """From this many participants on, reconciliations are a full `work_queue.MIN_INTERVAL` apart."""
@@ -99,8 +102,14 @@ class Reconciler:
             return await self._reconcile(key)
         except (errors.NameTaken, errors.RequestRejected, errors.HubUnreachable) as error:
             # Only the user can fix these. Read the training again, as we may have just changed it.
-            stored = await self._cluster.get_training(*key)
-            await self._set_blocked(stored, error.reason, str(error))
+            await self._halt(await self._cluster.get_training(*key), error.reason, str(error))
+            raise
+        except errors.ClusterError:
+            raise
+        except Exception as error:
+            # This is a bug, which the user must see in the status; the queue logs it and retries.
+            message = f"the operator has a bug ({type(error).__name__}); see its log for details"
+            await self._halt(await self._cluster.get_training(*key), "InternalError", message)
             raise
 
     async def _reconcile(self, key: Key) -> ReconcileResult:
@@ -125,7 +134,7 @@ class Reconciler:
         if continuation.is_unpinned(training):
             pinned = await self._pin_earlier(training)
             if isinstance(pinned, Problem):
-                await self._set_blocked(stored, pinned.reason, f"{pinned.message}. {_REAPPLY}")
+                await self._halt(stored, pinned.reason, f"{pinned.message}. {_REAPPLY}")
                 return ReconcileResult(wake_at=now + EARLIER_INTERVAL)
             training = pinned
         cache = self._get_cache(key, training.uid, now)
@@ -133,7 +142,7 @@ class Reconciler:
         jobs = _owned_jobs(listed, training)
         observed, pod_lost_at = await self._observe(training, rounds, jobs, cache, now)
 
-        plan = await self._decide(stored, training, rounds, observed, now)
+        plan = decide(training, rounds, observed, now)
         plan = job_retention.expire(observed, plan, self._job_retention, now)
         latest = activity.list_latest(rounds, plan.rounds)
         shown = self._progress.describe(training.replace(status=plan.status), latest, now)
@@ -184,7 +193,7 @@ class Reconciler:
     async def _forget_restore(self, stored: Object) -> Object:
         """Clear the status of a restored training that may start again, because it may still
         describe the rounds and the folder of the earlier one."""
-        if _read_status(stored).reason != identity.RESTORED:
+        if get_blocking_reason(_read_status(stored)) != identity.RESTORED:
             return stored
         return await self._committer.write_status(stored, TrainingStatus()) or stored
 
@@ -210,13 +219,14 @@ class Reconciler:
     async def _load_training(self, stored: Object, *, is_restored: bool) -> Training | None:
         """Parse the training, or mark it as blocked and return None if it cannot run."""
         try:
-            training = _parse_training(stored)
+            # InvalidSpec must not replace the reason Restored, which `_forget_restore` looks for.
+            training = Training.from_object(stored) if is_restored else _parse_training(stored)
         except ValueError as error:
-            await self._set_blocked(stored, "InvalidSpec", str(error))
+            await self._halt(stored, "InvalidSpec", str(error))
             return None
         if is_restored and not training.status.terminal:
             problem = identity.describe_restored(stored, training)
-            await self._set_blocked(stored, problem.reason, problem.message)
+            await self._halt(stored, problem.reason, problem.message)
             return None
         if training.status.started_at is None:
             training = await self._restore_status(training)
@@ -232,10 +242,9 @@ class Reconciler:
         labels = stored["metadata"].get("labels")
         training = admission.pin_defaults(training.replace(status=status), self._defaults, labels)
         problems = list(admission.find_problems(training, self._defaults))
-        # A suspension must still stop the pods, and it starts none for participants.
-        if not problems or (training.spec.suspend and status.started_at is not None):
+        if not problems:
             return training
-        await self._set_blocked(stored, problems[0].reason, "; ".join(p.message for p in problems))
+        await self._halt(stored, problems[0].reason, "; ".join(p.message for p in problems))
         return None
 
     async def _pin_earlier(self, training: Training) -> Training | Problem:
@@ -355,32 +364,16 @@ class Reconciler:
             for one in sites
         }
 
-    async def _decide(
-        self,
-        stored: Object,
-        training: Training,
-        rounds: Sequence[FederatedRound],
-        observed: Observed,
-        now: datetime,
-    ) -> Plan:
-        try:
-            return decide(training, rounds, observed, now)
-        except Exception as error:
-            # This is a bug, which the user must see in the status; the queue logs it and retries.
-            message = f"the operator has a bug ({type(error).__name__}); see its log for details"
-            await self._set_blocked(stored, "InternalError", message)
-            raise
-
-    async def _set_blocked(self, stored: Object, reason: str, message: str) -> None:
-        """Mark the training as Blocked for a problem outside `decide`."""
+    async def _halt(self, stored: Object, reason: str, message: str) -> None:
+        """Block or suspend the training, because of a problem outside `decide`."""
         meta, old = stored["metadata"], _read_status(stored)
         if is_deleting(stored) or not ownership.may_reconcile(stored, self._committer.name):
             return
         if old.terminal:
             await self._observe_late_edit(stored, old)
             return
-        status = _blocked_status(old, meta.get("generation", 1), reason, message, self._clock())
-        await self._committer.write_status(stored, status)
+        problem, now = Problem(reason=reason, message=message), truncate_time(self._clock())
+        status = await halt.halt_training(self._cluster, self._committer, stored, problem, now)
         key = (meta["namespace"], meta["name"])
         self._progress.forget(key)
         self._metrics.set_training(key, TrainingSnapshot(status=status))
@@ -402,9 +395,10 @@ def _read_status(stored: Object) -> TrainingStatus:
 def _parse_training(stored: Object) -> Training:
     """Parse a training, and validate a new or previously invalid spec beyond what the CRD's rules
     can express. Raises ValueError with all problems."""
-    status = stored.get("status") or {}
-    is_new = status.get("observedGeneration") != stored["metadata"].get("generation")
-    must_validate = is_new or status.get("reason") == "InvalidSpec"
+    status = _read_status(stored)
+    is_new = status.observed_generation != stored["metadata"].get("generation")
+    # Another halt may have replaced the reason InvalidSpec.
+    must_validate = is_new or is_halted(status)
     if must_validate and (problems := list(validate.check_training(None, stored))):
         raise ValueError("; ".join(map(str, problems)))
     return Training.from_object(stored)
@@ -412,29 +406,6 @@ def _parse_training(stored: Object) -> Training:
 
 def _owned_jobs(jobs: Sequence[Object], training: Training) -> list[Object]:
     return [j for j in jobs if is_owned(j, training.uid) and not is_user_copy(j)]
-
-
-def _blocked_status(
-    old: TrainingStatus, generation: int, reason: str, message: str, now: datetime
-) -> TrainingStatus:
-    since, before = truncate_time(now), {c.type: c for c in old.conditions}.get("Blocked")
-    if before is not None and before.status == "True":
-        since = before.last_transition_time
-    blocked = Condition(
-        type="Blocked",
-        status="True",
-        reason=reason,
-        message=message[:2048],
-        last_transition_time=since,
-        observed_generation=generation,
-    )
-    conditions = add_health_conditions(
-        [*(c for c in old.conditions if c.type != "Blocked"), blocked]
-    )
-    changes = {"phase": "Blocked", "reason": reason, "message": blocked.message, "activity": None}
-    # Only an invalid spec counts as observed, so that `decide` still sees any other spec as new.
-    seen = generation if reason == "InvalidSpec" else old.observed_generation
-    return old.model_copy(update={**changes, "conditions": conditions, "observed_generation": seen})
 
 
 def _requeue(training: Training, *times: datetime | None) -> ReconcileResult:

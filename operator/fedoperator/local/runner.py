@@ -40,11 +40,9 @@ from fedoperator.protocol.notices import IDLE_PHASES
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.jobs import resident_pods
-from fedoperator.rounds.model import gpu_failures
-from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import readiness
-from fedoperator.rounds.status import activity, blockers
+from fedoperator.rounds.status import activity, outlook, stuck_tasks
 from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway import notice_files, site_offers, site_status_file
@@ -74,7 +72,6 @@ _LONGEST_PAUSE = timedelta(seconds=30)
 """A run reconciles every second, so after such a pause the machine has slept."""
 _ACTIVITY_INTERVAL = timedelta(seconds=2)
 """How often the status is written for its progress alone, which other commands read from it."""
-_STRATEGY_REASONS = ("StrategyInvalid", "StrategyFailed")
 EXIT_UNFINISHED = 3
 """Exit code if a training neither succeeds nor fails: it is suspended, or blocked for too long."""
 
@@ -457,9 +454,9 @@ class Runner:
         if self._blocked_since is None or status.phase != "Blocked":
             return None
         current = self._get_round(status.round)
-        if current is not None and blockers.is_trying_again(current.status):
+        if current is not None and stuck_tasks.is_trying_again(current.status):
             return None
-        is_stuck = self._is_refused() or self._is_unrecoverable()
+        is_stuck = current is not None and outlook.is_hopeless(self._training, current, self._tried)
         unrecoverable = is_stuck and not self._is_listening
         timeout = math.inf if give_up_after is None else give_up_after.total_seconds()
         if time.monotonic() - self._blocked_since < (0.0 if unrecoverable else timeout):
@@ -467,43 +464,6 @@ class Runner:
         self._console.close()
         self._console.warn(f"Blocked: {status.reason}: {status.message}; {RESUME_HINT}")
         return EXIT_UNFINISHED
-
-    def _is_refused(self) -> bool:
-        """Whether a key holder's refusal blocks the training, which only an edit can change."""
-        record = self._get_round(self._training.status.round)
-        cause = None if record is None else record.status.abandoned
-        return cause is not None and cause.reason == self._training.status.reason
-
-    def _is_unrecoverable(self) -> bool:
-        """Whether waiting cannot unblock the training, because every remaining script or every
-        attempt at the initial model has failed, the global model is lost, or the user's checkpoint
-        or strategy is invalid."""
-        record = self._get_round(self._training.status.round)
-        if record is None:
-            return False
-        status = record.status
-        output = status.output
-        if output and output.state == "Retrying" and output.failure == Failure.CONTRACT:
-            return Role.OUTPUT in self._tried
-        if self._training.status.output is not None or self._tried <= {Role.PREPARE, Role.OUTPUT}:
-            return False
-        if self._training.status.reason == GLOBAL_MODEL_LOST:
-            return not any(task.is_live for _, task in status.tasks())
-        task = status.aggregation
-        if task and task.state == "Retrying" and task.reason in _STRATEGY_REASONS:
-            return True
-        work = status.participants or [one for one in (status.prepare, status.init) if one]
-        last = [one for one in work if one.state != "Accepted"]
-        if (init := status.init) is not None and init.state == "Retrying":
-            # `fedtrain run`, unlike a cluster, waits for no new checkpoint and no new image.
-            retries = self._training.spec.retries
-            retries_used_up = init.failure == Failure.COUNTED and init.failures > retries
-            if gpu_failures.has_given_up(self._training.spec, init):
-                return True
-            return retries_used_up or init.failure in (Failure.DATA, Failure.CONTRACT)
-        return bool(last) and all(
-            one.state == "Failed" and one.failure not in ("", Failure.FREE) for one in last
-        )
 
     def _next_timeout(self, plan: Plan) -> float:
         """Maximum seconds until the next reconciliation."""

@@ -66,8 +66,11 @@ def decide(
 
     before: Rounds = {rnd.spec.round: rnd for rnd in stored}
     status, rounds = training.status, before
+    if status.phase == "Suspended" and conditions.is_halted(status):
+        # The controller has stopped the pods, but may have been unable to write the rounds.
+        rounds = {n: task_transitions.suspend_round(r, context.now) for n, r in before.items()}
     if status.output is None:
-        status, rounds = _continue_training(context, before)
+        status, rounds = _continue_training(context, rounds)
     if status.phase == "Succeeded" and training.spec.output is not None:
         status = output.begin(context, status)
     if status.output is not None:

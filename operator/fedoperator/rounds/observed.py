@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
+from fedoperator.api import reasons
+from fedoperator.api.reasons import Trait
 from fedoperator.api.site import SiteStatus
 from fedtrain.contract import Role, resident_name
 
@@ -31,7 +33,7 @@ INADMISSIBLE = "Inadmissible"
 VOLUME_CONFLICT = "VolumeNodeConflict"
 """Reason of a task whose pod cannot run where its ReadWriteOnce volumes are."""
 
-LACKING_ROOM = ("Unschedulable", "FailedCreate")
+LACKING_ROOM = reasons.select(Trait.LACKS_ROOM)
 """Reasons of pods that wait for a node or a quota, which other pods may free when they end."""
 
 DOWNLOADING, UPLOADING = "Downloading", "Uploading"

@@ -27,7 +27,7 @@ from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation_only
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.rounds.status import round_warnings
+from fedoperator.rounds.status import outlook, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
 from fedoperator.verdicts import by_label, direction, guarantee, memorization
@@ -202,7 +202,7 @@ def summarize(
     for step in next_steps.decide(training, records, sites, is_active=not interrupted):
         how = _suggest_command(step.action, training, records, name, flags)
         fields.append(("Next step", f"{step.who} {step.what}" + (f": {how}" if how else "")))
-    if next_steps.will_resume(training) and not interrupted:
+    if outlook.will_resume(training, records) and not interrupted:
         fields.append(("Then", "the training resumes automatically"))
     if training.status.phase == "Succeeded":
         fields.append(("Next step", _suggest_use(training, name, flags)))

@@ -11,7 +11,8 @@ from fedoperator.report.answers.next_steps import Step
 from fedoperator.report.markup import Cell, Raw, element
 from fedoperator.report.page_data import ReportData
 from fedoperator.report.widgets import Tone
-from fedoperator.rounds.status import round_warnings
+from fedoperator.rounds.privacy import readiness
+from fedoperator.rounds.status import conditions, round_warnings
 
 _TONES: dict[str, Tone] = {
     "Succeeded": "good",
@@ -131,7 +132,7 @@ def _choose_message(training: Training) -> str:
     if is_awaiting_consent(training):
         return "" if status_text.is_only_unanswered(status) else status.message
     if status.reason == "Suspended":
-        return ""
+        return status.message if conditions.is_halted(status) else ""
     if status.reason and status.message:
         return f"{status.reason}: {status.message}"
     return status.message
@@ -141,6 +142,8 @@ def _describe(training: Training) -> str:
     status = training.status
     if is_awaiting_consent(training):
         return "The training continues once the data owners have allowed it."
+    if status.phase == "Blocked" and status.reason == readiness.NOT_READY:
+        return "The training continues once enough sites are ready."
     if status.phase != "Succeeded":
         counts = status.participants
         return _ACTIVITIES[status.phase].format(

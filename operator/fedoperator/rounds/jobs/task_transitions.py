@@ -1,10 +1,15 @@
 """Changes a task between its attempts: drops, suspends, resumes or retries it."""
 
+from datetime import datetime
+from functools import partial
+
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.attempts import retry
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.model import gpu_failures, initial_model
 from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.participants import deadline
 from fedoperator.rounds.scores import evaluation
 from fedtrain.contract import Role
 
@@ -17,7 +22,7 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     if task.is_open and role is Role.EVALUATE and task.name not in evaluation.list_evaluators(spec):
         return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")
     if spec.suspend:
-        return _suspend_task(context, role, task)
+        return _suspend_task(role, task, context.now, has_hub=context.has_hub)
     if role is Role.INIT and gpu_failures.has_given_up(spec, task):
         return gpu_failures.resume(context, task)
     if role is Role.INIT:
@@ -26,11 +31,17 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     return retry.next_attempt(task) if waited or task.state == "Suspended" else task
 
 
-def _suspend_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+def suspend_round(rnd: FederatedRound, now: datetime) -> FederatedRound:
+    """Suspend all of a round's tasks and deadlines, even its aggregation. This needs no spec."""
+    status = rnd.status.map_tasks(partial(_suspend_task, now=now, has_hub=False))
+    return rnd.replace(status=deadline.stop_clocks(status))
+
+
+def _suspend_task(role: Role, task: TaskStatus, now: datetime, *, has_hub: bool) -> TaskStatus:
     if task.state == "Failed" and task.failure == Failure.CONTRACT:
         # The user may fix the script during a suspension, so retry the tasks that it broke.
         fixable = role in (Role.INIT, Role.TRAIN)
-        return task.with_state("Retrying", not_before=context.now) if fixable else task
+        return task.with_state("Retrying", not_before=now) if fixable else task
     # An aggregation finishes despite a suspension, unless the hub that runs it is gone.
-    finishes = role is Role.AGGREGATE and context.has_hub
+    finishes = role is Role.AGGREGATE and has_hub
     return task.with_state("Suspended", started_at=None) if task.is_live and not finishes else task

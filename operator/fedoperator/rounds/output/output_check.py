@@ -7,6 +7,8 @@ blocks the training, whereas a doubt ends the check and stays in the status as a
 
 from datetime import timedelta
 
+from fedoperator.api import reasons
+from fedoperator.api.reasons import Trait
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.attempts import last_failure, retry
@@ -21,7 +23,7 @@ PATIENCE = timedelta(minutes=5)
 RUNNING_TIME = timedelta(minutes=15)
 """How long it waits for a pod that runs, whose volume may hang."""
 
-_OVER_LIMIT = ("OOMKilled", "Evicted")
+_OVER_LIMIT = reasons.select(Trait.OVER_LIMIT)
 REMOVED = "Removed"
 
 

@@ -7,25 +7,24 @@ result fails the training, an absent site is eventually late, but one that await
 
 from datetime import datetime, timedelta
 
+from fedoperator.api import reasons
+from fedoperator.api.reasons import Trait
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.observed import (
-    DOWNLOAD_FAILING,
     DOWNLOADING,
-    SITE_AWAY,
-    UPLOAD_FAILING,
     UPLOADING,
 )
 from fedtrain.contract import Role
 
-AWAITS_CONSENT = ("ConsentMissing", "ConsentWithdrawn")
+AWAITS_CONSENT = reasons.select(Trait.AWAITS_CONSENT)
 """Reasons of a task that the site does not run until the data owner agrees."""
 
 ON_ITS_WAY = (DOWNLOADING, UPLOADING, "Queued")
 """Reasons of a task that gets on without anybody's help."""
 
-_ABSENT = (SITE_AWAY, DOWNLOAD_FAILING, UPLOAD_FAILING)
+_ABSENT = reasons.select(Trait.ABSENT)
 
 
 def can_fail_training(spec: TrainingSpec, role: Role, status: RoundStatus) -> bool:

@@ -15,8 +15,10 @@ silent, whose output may be finished. See also `outages`, and `absence` for site
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from fedoperator.api import reasons
 from fedoperator.api.base import parse_duration
 from fedoperator.api.participation import Quorum
+from fedoperator.api.reasons import Trait
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
@@ -27,7 +29,6 @@ from fedoperator.rounds.observed import (
     LACKING_ROOM,
     QUEUED,
     SITE_AWAY,
-    UPLOAD_FAILING,
     UPLOADING,
     Failure,
 )
@@ -45,7 +46,7 @@ MAX_DEADLINES = 10
 invites others. Otherwise a site could hold up the round forever by claiming to upload."""
 
 _MOVING = (UPLOADING, UPLOAD_OVERDUE)
-_INTERRUPTED = (UPLOAD_FAILING, "ExchangeFull", "ExchangeFailed", SITE_AWAY)
+_INTERRUPTED = reasons.select(Trait.INTERRUPTS_UPLOAD)
 _LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
@@ -266,9 +267,13 @@ def _mark_overdue(task: TaskStatus) -> TaskStatus:
     return task.with_state(task.state, UPLOAD_OVERDUE, text)
 
 
-def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
-    spec = context.spec
-    runs = context.prepared and not spec.suspend
+def stop_clocks(status: RoundStatus) -> RoundStatus:
+    """Let every deadline of a suspended round start over when it resumes."""
+    return status.replace(**dict.fromkeys(_list_clocks(status, minimum=0)))
+
+
+def _list_clocks(status: RoundStatus, minimum: int) -> dict[str, bool]:
+    """The fields from which deadlines count, and whether each has something to wait for."""
     reported = sum(p.state == "Reported" for p in status.participants)
     clocks = {
         "evaluating_since": any_open(status.evaluation),
@@ -276,9 +281,16 @@ def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
         "alone_since": any_open(status.alone),
     }
     if status.phase == "Training":
-        clocks["quorum_at"] = reported >= spec.quorum.minimum
+        clocks["quorum_at"] = reported >= minimum
     if status.phase == "Opening":
         clocks["opening_since"] = any_open(status.openings)
+    return clocks
+
+
+def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
+    spec = context.spec
+    runs = context.prepared and not spec.suspend
+    clocks = _list_clocks(status, spec.quorum.minimum)
     update = {
         name: context.clamp(getattr(status, name)) if waits and runs else None
         for name, waits in clocks.items()

@@ -17,11 +17,11 @@ from fedoperator.rounds.plan import Event
 POLL_INTERVAL = timedelta(seconds=2)
 """How often a waiting training reads the status of its sites, which nothing watches."""
 
-_NOT_READY = "SiteNotReady"
+NOT_READY = "SiteNotReady"
 _STATES = {
     "ConsentMissing": "waiting for consent",
     "ConsentRefused": "refused",
-    _NOT_READY: "not ready",
+    NOT_READY: "still checking or not ready",
     SITE_AWAY: "away",
 }
 _MAX_NAMES = 10
@@ -47,7 +47,7 @@ def find_blocker(context: Context) -> Problem | None:
                 waiting[reason].append(participant.name)
     ready = len(spec.participants) - sum(map(len, waiting.values()))
     # A key holder opens sums even if its own limit keeps it from training.
-    absent = {name for reason in waiting.keys() - {_NOT_READY} for name in waiting[reason]}
+    absent = {name for reason in waiting.keys() - {NOT_READY} for name in waiting[reason]}
     lacks_holders = bool(spec.key_holders) and len(set(spec.key_holders) - absent) < 2
     if ready >= spec.quorum.minimum and not lacks_holders:
         return None
@@ -79,5 +79,5 @@ def _explain(context: Context, participant: str, site: SiteStatus) -> str:
     record = site.find_training(context.training.uid)
     consent = None if record is None else record.consents.get(participant)
     if record is not None and consent == "Given":
-        return "" if (record.ready or {}).get(participant) else _NOT_READY
+        return "" if (record.ready or {}).get(participant) else NOT_READY
     return "ConsentRefused" if consent in ("Refused", "Withdrawn") else "ConsentMissing"

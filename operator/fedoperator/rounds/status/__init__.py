@@ -2,7 +2,8 @@
 
 - `status_fields`: the counts, metrics and models in the status, and kubectl's columns.
 - `training_phase`: whether the training runs, is suspended, has succeeded or has failed.
-- `blockers`: what is stuck, and so why a training is blocked.
+- `blockers`: the ordered checks that say why a training is blocked, which ask `stuck_tasks`.
+- `outlook`: which tasks need help, and whether a blocked training resumes by itself.
 - `conditions`: the conditions that `kubectl wait`, Helm and Flux read.
 - `output_status`: the status while spec.output is checked or written.
 - `events`: the Kubernetes events for each change.

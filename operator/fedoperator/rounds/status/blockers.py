@@ -1,4 +1,8 @@
-"""Finds the tasks that are stuck, and says why a training waits for them."""
+"""Says why a training waits: the first of `_CHECKS` that objects gives the reason.
+
+A suspension comes before all of them. The problems that keep the controller from calling `decide`
+are handled in `controller.halt`, and `outlook` says what follows from either.
+"""
 
 from collections.abc import Sequence
 
@@ -12,52 +16,67 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.jobs import queueing
 from fedoperator.rounds.model import gpu_failures, initial_model, lost_model, model_fetch
 from fedoperator.rounds.observed import (
-    DOWNLOADING,
     INADMISSIBLE,
     LACKING_ROOM,
     PULLING_IMAGE,
     QUEUED,
-    SIDECAR_RUNS,
     SITE_AWAY,
-    UPLOAD_FAILING,
+    VOLUME_CONFLICT,
     AttemptKey,
-    Failure,
     Problem,
 )
+from fedoperator.rounds.output import output_check
 from fedoperator.rounds.participants import absence, deadline, quorum
 from fedoperator.rounds.participants.quorum import QuorumState
-from fedoperator.rounds.privacy import secagg
+from fedoperator.rounds.privacy import abandonment, readiness, secagg
+from fedoperator.rounds.scores import evaluation
 from fedoperator.rounds.status.status_fields import join_truncated
-from fedtrain.contract import Role
-
-_TRANSIENT = frozenset({"Disrupted", "MultiAttach", "NodeLost", "PodRejected", "ResultLost"})
-"""Reasons of failures that rarely recur in the next attempt, and so do not block a training."""
-
-_HARMLESS = frozenset({"", DOWNLOADING, PULLING_IMAGE, QUEUED, *_TRANSIENT})
-
-_CANNOT_FINISH = frozenset(
-    {SIDECAR_RUNS, SITE_AWAY, UPLOAD_FAILING, "ConsentWithdrawn", "ExchangeFull", "ExchangeFailed"}
+from fedoperator.rounds.status.stuck_tasks import (
+    describe_task,
+    is_stuck,
+    recall_failure,
 )
-"""Reasons why a task that has run cannot end. A full exchange volume holds up only tasks at sites,
-because the gateway cannot store their output."""
+from fedtrain.contract import Role
 
 _ROLE_PREFIX = {
     Role.EVALUATE: "evaluation: ",
     Role.PERSONALIZE: "personalization: ",
     Role.ALONE: "baseline Alone (remove it from spec.evaluation.baselines to finish without it): ",
 }
-_NO_PROBLEM = Problem(reason="", message="")
+
 
 CAUSE_LIMITS = (1000, 250, 250)
 """How many characters of each failure a message has. The first has room for a remedy's commands."""
 
 
+class _Delay(Problem):
+    """A problem that the status shows, although the training can go on without help."""
+
+
 def find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
+    """The first problem that blocks the training or else the first delay, and whether it blocks."""
+    delay = None
+    for check in _CHECKS:
+        problem = check(context, rounds)
+        if problem is not None and not isinstance(problem, _Delay):
+            return problem, True
+        delay = delay or problem
+    return delay or Problem(reason="", message=""), False
+
+
+def _check_key_holders(context: Context, rounds: Rounds) -> Problem | None:
+    return secagg.find_missing_holders(context.spec, rounds[max(rounds)].status)
+
+
+def _check_refusal(context: Context, rounds: Rounds) -> Problem | None:
+    will_fail = abandonment.find_failure(context.training, rounds) is not None
+    return None if will_fail else abandonment.find_blocker(context.training, rounds)
+
+
+def _check_tasks(context: Context, rounds: Rounds) -> Problem | None:
     """Why the round waits for tasks that cannot start, and whether these tasks block the round. The
     round is blocked if the tasks that succeeded, run or can start are too few. Without a deadline
     the round is also blocked if only tasks that cannot start are left."""
-    if (lost := lost_model.find_blocker(context, rounds)) is not None:
-        return lost, True
     training, current = context.training, rounds[max(rounds)].status
     quorum_, resident = training.spec.quorum, training.spec.pods == "Resident"
     is_prepared = context.prepared and not resident
@@ -70,20 +89,20 @@ def find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
             waits = task.state == "Invited" and key not in context.workloads
             if role not in (Role.PREPARE, Role.OUTPUT):
                 task = prepare if prepare is not None and waits else task
-                groups.setdefault(role, []).append(_recall_failure(training, role, task))
+                groups.setdefault(role, []).append(recall_failure(training, role, task))
     idle = not any(task.is_open for tasks in groups.values() for task in tasks)
     if prepare is not None and (resident or idle):
-        return Problem(reason=prepare.reason, message=describe_task(prepare)), True
+        return Problem(reason=prepare.reason, message=describe_task(prepare))
     missed = current.phase == "Training" and (
         quorum.check(current.participants, quorum_) is QuorumState.MISSED
     )
     for role, tasks in groups.items():
         if missed and role is Role.TRAIN:
-            return _quorum_problem(training, current), True
-        stuck = [task for task in tasks if _is_stuck(role, task)]
+            return _quorum_problem(training, current)
+        stuck = [task for task in tasks if is_stuck(role, task)]
         for task in stuck:
             if task.reason == INADMISSIBLE:  # all Jobs have the same queue, and none is ever late
-                return Problem(reason=task.reason, message=describe_task(task)), True
+                return Problem(reason=task.reason, message=describe_task(task))
         able = sum(task.is_open or task.state == "Reported" for task in tasks) - len(stuck)
         working = sum(task.is_open for task in tasks) - len(stuck)
         least = {Role.TRAIN: quorum_.minimum, Role.OPEN: secagg.required_holders(training.spec)}
@@ -97,17 +116,67 @@ def find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
                 + _describe_other_sites(worst, stuck)
                 + _describe_way_out(training, role, worst)
             )
-            problem = Problem(reason=worst.reason, message=text)
-            return problem, able < needed or endless
+            kind = Problem if able < needed or endless else _Delay
+            return kind(reason=worst.reason, message=text)
+    return None
+
+
+def _check_sites(context: Context, rounds: Rounds) -> Problem | None:
+    if max(rounds) > 0 or not rounds[0].status.is_over:
+        return None
+    is_evaluating = evaluation.is_pending(context.training, 0, rounds[0].status)
+    return None if is_evaluating else readiness.find_blocker(context)
+
+
+def _check_output(context: Context, rounds: Rounds) -> Problem | None:
+    """What the check of spec.output before round 1 has found, if that is certain."""
+    newest = rounds[max(rounds)]
+    task = newest.status.output
+    if task is None or context.spec.output is None or not output_check.is_pending(newest):
+        return None
+    if output_check.has_found_problem(task) and task.is_live:
+        failure = last_failure.read(task)
+        wait = f": {task.message}" if task.message else ""
+        message = f"spec.output: {failure.message} (trying again{wait})"
+        return Problem(reason=failure.reason, message=message)
+    if task.state == "Invited" and task.reason:
+        is_certain = task.reason == VOLUME_CONFLICT
+    else:
+        is_certain = not output_check.is_doubtful(task)
+    return find_output_blocker(context.training, task) if is_certain else None
+
+
+def _check_delays(context: Context, rounds: Rounds) -> _Delay | None:
+    current = rounds[max(rounds)].status
     for _, task in current.tasks():
         if task.reason == deadline.UPLOAD_OVERDUE:
-            return Problem(reason=task.reason, message=describe_task(task)), False
+            return _Delay(reason=task.reason, message=describe_task(task))
     if (waiting := queueing.find_waiting(rounds.values())) is not None:
-        return Problem(reason=QUEUED, message=describe_task(waiting)), False
+        return _Delay(reason=QUEUED, message=describe_task(waiting))
     for _, task in current.tasks():
         if task.state == "Invited" and task.reason == PULLING_IMAGE:
-            return Problem(reason=task.reason, message=describe_task(task)), False
-    return initial_model.describe_turn(training.spec, current.init) or _NO_PROBLEM, False
+            return _Delay(reason=task.reason, message=describe_task(task))
+    turn = initial_model.describe_turn(context.spec, current.init)
+    return None if turn is None else _Delay(reason=turn.reason, message=turn.message)
+
+
+_CHECKS = (
+    _check_key_holders,
+    _check_refusal,
+    lost_model.find_blocker,
+    _check_tasks,
+    _check_sites,
+    _check_output,
+    _check_delays,
+)
+
+
+def find_output_blocker(training: Training, task: TaskStatus) -> Problem | None:
+    """Why the task `output` is stuck. Once the rounds are final, no other check applies."""
+    task = recall_failure(training, Role.OUTPUT, task)
+    if not is_stuck(Role.OUTPUT, task):
+        return None
+    return Problem(reason=task.reason, message=f"spec.output: {describe_task(task)}")
 
 
 def _describe_way_out(training: Training, role: Role, task: TaskStatus) -> str:
@@ -121,67 +190,16 @@ def _describe_way_out(training: Training, role: Role, task: TaskStatus) -> str:
 def _find_stuck_preparation(training: Training, rounds: Rounds) -> TaskStatus | None:
     """The task `prepare`, if it cannot start or keeps failing."""
     found = (rnd.status.prepare for rnd in rounds.values())
-    tasks = (_recall_failure(training, Role.PREPARE, task) for task in found if task is not None)
-    return next((task for task in tasks if _is_stuck(Role.PREPARE, task)), None)
-
-
-def find_obstacle(training: Training, role: Role, task: TaskStatus) -> Problem | None:
-    """Why a task cannot start, cannot end or keeps failing, if that is so."""
-    task = _recall_failure(training, role, task)
-    if not _is_stuck(role, task):
-        return None
-    return Problem(reason=task.reason, message=describe_task(task))
-
-
-def is_trying_again(status: RoundStatus) -> bool:
-    """Whether a task that the round cannot do without is under way again after a failure."""
-    return any(_is_repeated(role, task) for role, task in status.tasks())
-
-
-def _is_repeated(role: Role, task: TaskStatus) -> bool:
-    has_failed = bool(task.last_failure) and task.failure not in ("", Failure.VERDICTS)
-    return role.traits.holds_round and task.is_live and has_failed and not _is_stuck(role, task)
-
-
-def _recall_failure(training: Training, role: Role, task: TaskStatus) -> TaskStatus:
-    """A repeated task as it last failed, so that a blocked training stays so until it succeeds."""
-    if training.status.phase != "Blocked" or not _is_repeated(role, task):
-        return task
-    failure = last_failure.read(task)
-    if role is Role.INIT and initial_model.takes_turns(training.spec):
-        if task.attempt <= len(training.spec.participants):  # this one has not been asked before
-            return task
-        failure = last_failure.read(task, training.spec.by_name)
-    if failure.reason in _HARMLESS:
-        return task
-    message = f"{failure.message or failure.reason} (trying again)"
-    return task.with_state(
-        "Retrying", failure.reason, message, name=failure.participant or task.name
-    )
-
-
-def _is_stuck(role: Role, task: TaskStatus) -> bool:
-    """Whether the task cannot start, cannot end, or keeps failing by no fault of its script."""
-    if task.state == "Running":
-        return task.reason in _CANNOT_FINISH
-    if task.state == "Retrying" and not role.traits.holds_round and task.failure != "Free":
-        return False
-    return task.state in ("Retrying", "Invited") and task.reason not in _HARMLESS
-
-
-def describe_task(task: TaskStatus) -> str:
-    who = f"participant {task.name}: " if task.name else ""
-    return who + (task.message or task.reason)
+    tasks = (recall_failure(training, Role.PREPARE, task) for task in found if task is not None)
+    return next((task for task in tasks if is_stuck(Role.PREPARE, task)), None)
 
 
 def _describe_other_sites(worst: TaskStatus, stuck: Sequence[TaskStatus]) -> str:
     """Name the participants besides `worst` whose site is away, or whose owner has not agreed."""
     text = ""
-    for state, reasons in (("waiting for consent", absence.AWAITS_CONSENT), ("away", [SITE_AWAY])):
-        if names := [task.name for task in stuck if task.reason in reasons and task is not worst]:
-            text += (
-                f"; {'also ' if worst.reason in reasons else ''}{state}: {join_truncated(names)}"
-            )
+    for state, group in (("waiting for consent", absence.AWAITS_CONSENT), ("away", [SITE_AWAY])):
+        if names := [task.name for task in stuck if task.reason in group and task is not worst]:
+            text += f"; {'also ' if worst.reason in group else ''}{state}: {join_truncated(names)}"
     return text
 
 

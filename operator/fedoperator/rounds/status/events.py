@@ -58,18 +58,25 @@ def build_events(
             more = len(rnd.spec.invited) - 10
             text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
             found.append(Event(reason="RoundStarted", message=text))
+    of_phase = list_phase_events(before, after)
+    if not any(event.reason in absence.AWAITS_CONSENT for event in (*found, *of_phase)):
+        found.extend(_consent_events(rounds_before, rounds_after))
+    return (*found, *of_phase)
+
+
+def list_phase_events(before: TrainingStatus, after: TrainingStatus) -> list[Event]:
+    """The events for a new phase, or for a new reason to be blocked."""
+    found = []
     is_new = (after.phase, after.reason) != (before.phase, before.reason)
     if is_new and after.phase in ("Blocked", "Failed"):
         found.append(Event(reason=after.reason, message=after.message, warning=True))
-    if not any(event.reason in absence.AWAITS_CONSENT for event in found):
-        found.extend(_consent_events(rounds_before, rounds_after))
     if before.phase == "Blocked" and after.phase not in ("Blocked", "Suspended", "Failed"):
         found.append(Event(reason="Unblocked", message=f"no longer blocked by {before.reason}"))
     if before.phase == "Suspended" and after.phase != "Suspended":
         found.append(Event(reason="Resumed", message=f"resuming round {after.round}"))
     if after.phase != before.phase and after.phase in ("Suspended", "Exporting", "Succeeded"):
         found.append(Event(reason=after.phase, message=after.message))
-    return tuple(found)
+    return found
 
 
 def build_late_edit_event(name: str, status: TrainingStatus) -> Event:

@@ -7,14 +7,13 @@ from fedoperator.api.base import Condition
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import OutputStatus, Phase, TrainingStatus
 from fedoperator.api.task_status import TaskStatus
-from fedoperator.rounds.attempts import last_failure
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import QUEUED, VOLUME_CONFLICT, Problem
+from fedoperator.rounds.observed import QUEUED, Problem
 from fedoperator.rounds.output import output_check
 from fedoperator.rounds.output.output_check import CONDITION, REMOVED
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.status import blockers, conditions, training_phase
-from fedtrain.contract import OUTPUT_CHECKED, Role
+from fedtrain.contract import OUTPUT_CHECKED
 
 
 def build_status(context: Context, status: TrainingStatus, rnd: FederatedRound) -> TrainingStatus:
@@ -37,8 +36,8 @@ def _determine_phase(
         return "Succeeded", replace(success, message=f"{success.message}; the model is in {place}")
     if context.spec.suspend:
         return "Suspended", training_phase.SUSPENDED
-    if (problem := blockers.find_obstacle(context.training, Role.OUTPUT, task)) is not None:
-        return "Blocked", replace(problem, message=f"spec.output: {problem.message}")
+    if (problem := blockers.find_output_blocker(context.training, task)) is not None:
+        return "Blocked", problem
     if task.reason == QUEUED:
         return "Exporting", Problem(reason=QUEUED, message=task.message)
     return "Exporting", Problem(reason="", message=f"writing the model to {place}")
@@ -63,29 +62,12 @@ def update_status(context: Context, status: TrainingStatus, rounds: Rounds) -> T
 def _describe_wait(context: Context, status: TrainingStatus, rnd: FederatedRound) -> TrainingStatus:
     task = rnd.status.output
     assert task is not None, "the check is pending"
-    if (obstacle := _find_obstacle(context, task)) is not None:
-        problem = replace(obstacle, message=f"spec.output: {obstacle.message}")
-        return conditions.set_phase(context, status, "Blocked", problem)
     if status.reason or not (rnd.status.is_over or task.reason):
         return status
     cause = f": {task.message}" if task.message else ""
     problem = Problem(reason="CheckingOutput", message=f"checking spec.output{cause}")
     phase = "Initialising" if status.phase == "Training" else status.phase
     return conditions.set_phase(context, status, phase, problem)
-
-
-def _find_obstacle(context: Context, task: TaskStatus) -> Problem | None:
-    if output_check.has_found_problem(task) and task.is_live:
-        failure = last_failure.read(task)
-        wait = f": {task.message}" if task.message else ""
-        return Problem(reason=failure.reason, message=f"{failure.message} (trying again{wait})")
-    if task.state == "Invited" and task.reason:
-        is_certain = task.reason == VOLUME_CONFLICT
-    else:
-        is_certain = not output_check.is_doubtful(task)
-    if not is_certain:
-        return None
-    return blockers.find_obstacle(context.training, Role.OUTPUT, task)
 
 
 def _find_warning(context: Context, rounds: Rounds) -> Condition | None:

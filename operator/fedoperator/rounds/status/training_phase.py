@@ -13,7 +13,7 @@ from fedoperator.rounds.model import lost_model, model_fetch
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.participants import quorum
 from fedoperator.rounds.participants.quorum import QuorumState
-from fedoperator.rounds.privacy import abandonment, privacy_budget, readiness, secagg
+from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import (
     baseline_alone,
     baselines,
@@ -22,7 +22,7 @@ from fedoperator.rounds.scores import (
     evaluation_only,
     personalization,
 )
-from fedoperator.rounds.status import blockers, status_fields
+from fedoperator.rounds.status import blockers, status_fields, stuck_tasks
 
 SUSPENDED = Problem(
     reason="Suspended",
@@ -50,20 +50,11 @@ def determine_phase(context: Context, rounds: Rounds) -> tuple[Phase, Problem]:
         return "Succeeded", _describe_success(training, rounds)
     aggregating = current.status.aggregation
     is_aggregating = current.status.phase == "Aggregating" and aggregating and aggregating.is_live
-    away = secagg.find_missing_holders(spec, current.status)
     if spec.suspend and not is_aggregating:
         return "Suspended", SUSPENDED
-    if away is not None:
-        return "Blocked", away
-    refusal = abandonment.find_blocker(training, rounds)
-    if refusal is not None and abandonment.find_failure(training, rounds) is None:
-        return "Blocked", refusal
     problem, blocked = blockers.find_blocker(context, rounds)
     if blocked:
         return "Blocked", problem
-    is_due = current.spec.round == 0 and current.status.is_over and not evaluating
-    if is_due and (unready := readiness.find_blocker(context)):
-        return "Blocked", unready
     if current.status.phase == "Preparing":
         if not problem.reason:
             problem = model_fetch.describe_wait(training, current) or problem
@@ -122,12 +113,12 @@ def _find_fatal_problem(context: Context, status: RoundStatus) -> Problem | None
     training = context.training
     for task in (status.fetch, status.init):
         if task is not None and task.state == "Failed":
-            return Problem(reason=task.reason, message=blockers.describe_task(task))
+            return Problem(reason=task.reason, message=stuck_tasks.describe_task(task))
     if status.phase != "Training":
         return None
     broken = quorum.find_fatal_failure(status.participants, training.spec.participants)
     if broken is not None:
-        return Problem(reason=broken.reason, message=blockers.describe_task(broken))
+        return Problem(reason=broken.reason, message=stuck_tasks.describe_task(broken))
     missed = quorum.check(status.participants, training.spec.quorum) is QuorumState.MISSED
     ends = missed and quorum.ends_training(status.participants, training.spec.quorum)
     if ends and not lost_model.may_be_lost(context, status.participants):

@@ -1,0 +1,74 @@
+"""What follows from the reason why a training waits, for `describe`, the page and `fedtrain run`.
+
+These have no Jobs to look at, so they take the verdict of `blockers` from the status.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from fedoperator.api import reasons
+from fedoperator.api.reasons import Trait
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.api.training import Training
+from fedoperator.rounds.model import gpu_failures
+from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure
+from fedoperator.rounds.status import stuck_tasks
+from fedtrain.contract import Role
+
+
+def list_causes(training: Training, rounds: Sequence[FederatedRound]) -> Iterator[TaskStatus]:
+    """The stuck tasks, and the lost ones if a blocked training lacks their results."""
+    is_blocked = training.status.phase == "Blocked"
+    traits = reasons.get_row(training.status.reason).traits if is_blocked else Trait.NONE
+    if Trait.HALTS in traits:  # its rounds may be out of date
+        return
+    for rnd in rounds[-2:]:  # a model's evaluation overlaps the next round
+        lacks_results = Trait.LACKS_RESULTS in traits and rnd is rounds[-1]
+        for role, stored in rnd.status.tasks():
+            task = stuck_tasks.recall_failure(training, role, stored)
+            if task.is_lost:
+                if lacks_results and not reasons.has_trait(task.reason, Trait.PASSES):
+                    yield task
+            # A retry that blocks nothing may well succeed without anybody's help.
+            elif stuck_tasks.is_stuck(role, task) and (is_blocked or task.state != "Retrying"):
+                yield task
+
+
+def has_stopped_retrying(training: Training, rounds: Sequence[FederatedRound]) -> bool:
+    """Whether only an edit, such as a suspension and resumption, brings another attempt."""
+    init = rounds[-1].status.init if rounds else None
+    return init is not None and gpu_failures.has_given_up(training.spec, init)
+
+
+def will_resume(training: Training, rounds: Sequence[FederatedRound]) -> bool:
+    """Whether the training is blocked, and continues by itself once the cause is cured."""
+    if training.status.phase != "Blocked" or has_stopped_retrying(training, rounds):
+        return False
+    named = [training.status.reason, *(task.reason for task in list_causes(training, rounds))]
+    return not any(reasons.has_trait(reason, Trait.MAY_NEED_NEW_TRAINING) for reason in named)
+
+
+def is_hopeless(training: Training, current: FederatedRound, tried: set[Role]) -> bool:
+    """Whether waiting cannot unblock a run, which unlike a cluster gets no new image, checkpoint
+    or volume. `tried` are the roles that it has started, since older failures may be cured."""
+    status, output, init = current.status, current.status.output, current.status.init
+    if status.abandoned is not None and status.abandoned.reason == training.status.reason:
+        return True
+    if output and output.state == "Retrying" and output.failure == Failure.CONTRACT:
+        return Role.OUTPUT in tried
+    if training.status.output is not None or tried <= {Role.PREPARE, Role.OUTPUT}:
+        return False
+    if training.status.reason == GLOBAL_MODEL_LOST:
+        return not any(task.is_live for _, task in status.tasks())
+    task = status.aggregation
+    if task and task.state == "Retrying" and reasons.has_trait(task.reason, Trait.OF_STRATEGY):
+        return True
+    if init is not None and init.state == "Retrying":
+        is_used_up = init.failure == Failure.COUNTED and init.failures > training.spec.retries
+        is_fatal = init.failure in (Failure.DATA, Failure.CONTRACT)
+        return is_used_up or is_fatal or has_stopped_retrying(training, [current])
+    work = status.participants or [one for one in (status.prepare, init) if one]
+    left = [one for one in work if one.state != "Accepted"]
+    return bool(left) and all(
+        one.state == "Failed" and one.failure not in ("", Failure.FREE) for one in left
+    )
