@@ -20,7 +20,6 @@ WHILE_RUNNING = {
     "account": "NotAllowed",
     "rounds rejected": "Refused",
     "bug in decide": "InternalError",
-    "bug in observe": "InternalError",
 }
 AT_THE_START = {
     "NoImage": True,
@@ -217,3 +216,10 @@ async def test_a_restored_training_forgets_its_old_model_also_while_suspended(ha
     await harness.api.request("PATCH", harness.path("federatedtrainings", NAME), patch)
     status = await settle(harness)
     assert (status["phase"], status["round"], status.get("globalModel")) == ("Suspended", 0, None)
+
+
+@pytest.mark.apiserver
+async def test_a_bug_outside_decide_does_not_prevent_a_suspension(harness, monkeypatch):
+    await start(harness)
+    await inflict(harness, monkeypatch, "bug in observe")
+    await check_suspension(harness)

@@ -30,7 +30,15 @@ OUTCOMES = {
 """How a training or an attempt has ended, rather than why it waits."""
 REFUSALS = ("SetChanged", "TasksDiffer", "TooFewUpdates", "SetInvalid")
 OF_FETCH = ("FetchFailed", "ModelGated", "ModelNotFound")
-OF_IMMUTABLE_FIELDS = ("ClaimUnbound", "ClaimDiffers", "VolumeNodeConflict", *OF_FETCH)
+OF_IMMUTABLE_FIELDS = (
+    "ClaimUnbound",
+    "ClaimDiffers",
+    "VolumeNodeConflict",
+    *OF_FETCH,
+    "StrategyInvalid",
+    "StrategyFailed",
+    "BudgetRequired",
+)
 
 
 def describe(cluster):
@@ -142,3 +150,14 @@ def test_a_reason_without_a_task_goes_to_whoever_can_act(reason, advice):
     status = cluster.training.status.replace(phase="Blocked", reason=reason)
     cluster.training = cluster.training.replace(status=status)
     assert advice in describe(cluster)
+
+
+def test_a_spec_that_was_never_valid_is_not_said_to_resume():
+    cluster = a_cluster()
+    status = cluster.training.status.replace(phase="Blocked", reason="InvalidSpec")
+    cluster.training = cluster.training.replace(status=status)
+    assert PROMISE not in describe(cluster)
+
+
+def test_the_participant_whose_job_is_refused_is_named():
+    assert "must fix the problem Refused of north" in describe(block("Refused")[0])

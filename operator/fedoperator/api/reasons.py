@@ -62,7 +62,9 @@ _GROUPS = {
     ("QuorumMissed", "KeyHoldersAway"): Row(COORDINATOR, traits=Trait.LACKS_RESULTS),
     ("NotEnoughParticipants",): Row(COORDINATOR, "must add participants, or lower the quorum"),
     ("SetChanged", "TasksDiffer", "TooFewUpdates", "SetInvalid"): Row(COORDINATOR, _AS_STATED),
-    ("StrategyInvalid", "StrategyFailed"): Row(traits=Trait.OF_STRATEGY),
+    ("StrategyInvalid", "StrategyFailed"): Row(
+        traits=Trait.OF_STRATEGY | Trait.MAY_NEED_NEW_TRAINING
+    ),
     # Pods.
     ("Unschedulable", "FailedCreate"): Row(ADMINISTRATOR, traits=Trait.LACKS_ROOM),
     ("NoScheduler", "InitContainerFailed", "ResultCut", "NCCLFailed"): Row(ADMINISTRATOR),
@@ -78,7 +80,7 @@ _GROUPS = {
     ("ExchangeFull",): Row(COORDINATOR, f"must make room on {_EXCHANGE}", _UNDELIVERED),
     ("ExchangeFailed",): Row(COORDINATOR, f"must repair {_EXCHANGE}", _UNDELIVERED),
     ("GlobalModelLost",): Row(COORDINATOR, f"must restore {_EXCHANGE}"),
-    ("ModelDamaged",): Row(COORDINATOR, "must check its copy of the global model"),
+    ("ModelDamaged",): Row(COORDINATOR, "must check its copy of the global model if retries fail"),
     ("BaseModelDamaged",): Row(COORDINATOR, "must check its copy of the base model"),
     ("OutputExists", "OutputNotWritable", "OutputFull", "OutputFailed"): Row(),
     # Sites.
@@ -102,7 +104,9 @@ _GROUPS = {
     ("AgentTooOld",): Row(OWNER, "must upgrade the site's agent"),
     ("BudgetSpent",): Row(OWNER, "must decide whether to raise the site's privacy limit"),
     ("BudgetRequired",): Row(
-        OWNER, "set a privacy limit, so the training needs a budget or an exemption"
+        OWNER,
+        "set a privacy limit, so the training needs a budget or an exemption",
+        Trait.MAY_NEED_NEW_TRAINING,
     ),
 }
 ROWS = {reason: row for group, row in _GROUPS.items() for reason in group}

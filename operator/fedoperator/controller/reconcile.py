@@ -107,9 +107,9 @@ class Reconciler:
         except errors.ClusterError:
             raise
         except Exception as error:
-            # This is a bug, which the user must see in the status; the queue logs it and retries.
-            message = f"the operator has a bug ({type(error).__name__}); see its log for details"
-            await self._halt(await self._cluster.get_training(*key), "InternalError", message)
+            # Halt only to suspend, or a bug after the status write would make the phase flap.
+            if (stored := await self._get_training(key)) and stored["spec"].get("suspend"):
+                await self._report_bug(stored, error)
             raise
 
     async def _reconcile(self, key: Key) -> ReconcileResult:
@@ -142,7 +142,11 @@ class Reconciler:
         jobs = _owned_jobs(listed, training)
         observed, pod_lost_at = await self._observe(training, rounds, jobs, cache, now)
 
-        plan = decide(training, rounds, observed, now)
+        try:
+            plan = decide(training, rounds, observed, now)
+        except Exception as error:
+            await self._report_bug(stored, error)
+            raise
         plan = job_retention.expire(observed, plan, self._job_retention, now)
         latest = activity.list_latest(rounds, plan.rounds)
         shown = self._progress.describe(training.replace(status=plan.status), latest, now)
@@ -222,7 +226,9 @@ class Reconciler:
             # InvalidSpec must not replace the reason Restored, which `_forget_restore` looks for.
             training = Training.from_object(stored) if is_restored else _parse_training(stored)
         except ValueError as error:
-            await self._halt(stored, "InvalidSpec", str(error))
+            await self._halt(
+                stored, identity.RESTORED if is_restored else "InvalidSpec", str(error)
+            )
             return None
         if is_restored and not training.status.terminal:
             problem = identity.describe_restored(stored, training)
@@ -364,6 +370,11 @@ class Reconciler:
             for one in sites
         }
 
+    async def _report_bug(self, stored: Object, error: Exception) -> None:
+        """Show the user a bug, which the queue logs before it tries again."""
+        message = f"the operator has a bug ({type(error).__name__}); see its log for details"
+        await self._halt(stored, "InternalError", message)
+
     async def _halt(self, stored: Object, reason: str, message: str) -> None:
         """Block or suspend the training, because of a problem outside `decide`."""
         meta, old = stored["metadata"], _read_status(stored)
@@ -372,6 +383,8 @@ class Reconciler:
         if old.terminal:
             await self._observe_late_edit(stored, old)
             return
+        if get_blocking_reason(old) == identity.RESTORED:  # only `_forget_restore` may clear it
+            reason = identity.RESTORED
         problem, now = Problem(reason=reason, message=message), truncate_time(self._clock())
         status = await halt.halt_training(self._cluster, self._committer, stored, problem, now)
         key = (meta["namespace"], meta["name"])

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from fedoperator.api import reasons
-from fedoperator.api.reasons import ADMINISTRATOR, COORDINATOR, OWNER, Trait
+from fedoperator.api.reasons import ADMINISTRATOR, COORDINATOR, OWNER
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
@@ -97,7 +97,7 @@ def _list_fixes(
         and any("Pending" in one.consents.values() for one in view.trainings)
     ]
     steps, reason = _merge(causes), training.status.reason
-    if training.status.phase == "Blocked" and (not steps or reasons.has_trait(reason, Trait.HALTS)):
+    if training.status.phase == "Blocked" and (not steps or outlook.is_halted(training, records)):
         return [_advise(reason), *steps]
     return steps
 

@@ -17,21 +17,29 @@ from fedtrain.contract import Role
 
 
 def list_causes(training: Training, rounds: Sequence[FederatedRound]) -> Iterator[TaskStatus]:
-    """The stuck tasks, and the lost ones if a blocked training lacks their results."""
+    """The tasks that need help, and the lost ones if a blocked training lacks their results."""
     is_blocked = training.status.phase == "Blocked"
     traits = reasons.get_row(training.status.reason).traits if is_blocked else Trait.NONE
-    if Trait.HALTS in traits:  # its rounds may be out of date
+    if is_blocked and is_halted(training, rounds):  # its rounds may be out of date
         return
     for rnd in rounds[-2:]:  # a model's evaluation overlaps the next round
         lacks_results = Trait.LACKS_RESULTS in traits and rnd is rounds[-1]
         for role, stored in rnd.status.tasks():
             task = stuck_tasks.recall_failure(training, role, stored)
-            if task.is_lost:
-                if lacks_results and not reasons.has_trait(task.reason, Trait.PASSES):
+            if task.is_lost or task.state == "Running":
+                matters = lacks_results or not task.is_lost
+                if matters and not reasons.has_trait(task.reason, Trait.PASSES):
                     yield task
             # A retry that blocks nothing may well succeed without anybody's help.
             elif stuck_tasks.is_stuck(role, task) and (is_blocked or task.state != "Retrying"):
                 yield task
+
+
+def is_halted(training: Training, rounds: Sequence[FederatedRound]) -> bool:
+    """Whether the reason is the whole training's, since a single Job can also be refused."""
+    reason = training.status.reason
+    of_tasks = (task.reason for rnd in rounds[-2:] for _, task in rnd.status.tasks())
+    return reasons.has_trait(reason, Trait.HALTS) and reason not in of_tasks
 
 
 def has_stopped_retrying(training: Training, rounds: Sequence[FederatedRound]) -> bool:
@@ -44,6 +52,8 @@ def will_resume(training: Training, rounds: Sequence[FederatedRound]) -> bool:
     """Whether the training is blocked, and continues by itself once the cause is cured."""
     if training.status.phase != "Blocked" or has_stopped_retrying(training, rounds):
         return False
+    if training.status.reason == "InvalidSpec" and training.status.started_at is None:
+        return False  # no edit brought the mistake, so its field may be immutable
     named = [training.status.reason, *(task.reason for task in list_causes(training, rounds))]
     return not any(reasons.has_trait(reason, Trait.MAY_NEED_NEW_TRAINING) for reason in named)
 
