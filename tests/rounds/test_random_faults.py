@@ -350,3 +350,8 @@ def test_a_fault_sequence_that_once_failed_now_finishes(seed: str, seals: bool) 
     """
     cluster = RandomFaults(a_resident_cluster, seed, seals=seals).run()
     assert cluster.training.status.phase == "Succeeded"
+
+
+def test_a_training_that_is_blocked_while_its_hub_restarts_keeps_its_first_message() -> None:
+    faults = RandomFaults(a_resident_cluster, "fresh-298", only_evaluates=True, seals=True)
+    assert faults.run().training.status.phase == "Succeeded"

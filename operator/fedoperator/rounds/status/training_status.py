@@ -1,5 +1,7 @@
 """Computes the status of a training from its rounds: progress, metrics, and why it waits."""
 
+from dataclasses import replace
+
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import (
     TrainingStatus,
@@ -37,6 +39,11 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     update |= status_fields.build_model_fields(training, rounds)
     new = old.replace(**update)
     phase, problem = training_phase.determine_phase(context, rounds)
+    if phase == "Blocked" and old.phase != "Blocked":
+        # A blocked training also recalls earlier failures, so name the cause that the next
+        # reconciliation would name; see `stuck_tasks.recall_failure`.
+        blocked = replace(context, training=training.replace(status=old.replace(phase=phase)))
+        phase, problem = training_phase.determine_phase(blocked, rounds)
     if phase == "Succeeded" and not spec.only_evaluates:
         problem = contributions.qualify(problem, contributions.describe_absent(spec, current))
     return conditions.set_phase(context, new, phase, problem).replace(
