@@ -8,6 +8,7 @@ from fedoperator.api import reasons
 from fedoperator.api.reasons import Trait
 from fedoperator.api.training import Training
 from fedoperator.cli.commands.describe import summarize
+from fedoperator.client.suspension import describe_resumption
 from fedoperator.controller.identity import ANNOTATION
 from fedoperator.kube import errors
 from tests.support.controller.harness import NAME, a_training
@@ -130,6 +131,7 @@ async def test_a_suspension_stops_a_halted_round_at_no_cost(harness, monkeypatch
         harness.advance_time(hours=24)
         assert reason in (await settle(harness))["message"]
         assert harness.writes == writes
+        assert reason in describe_resumption(Training.from_object(await harness.training()))
         if fault != "rounds rejected":  # where only the status can remember the suspension
             await harness.edit(suspend=False)
             await check_blocked(harness, reason, resumes=True)

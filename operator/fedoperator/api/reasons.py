@@ -36,7 +36,7 @@ class Row:
 
 
 _EXCHANGE = "the volume for models and updates"
-_AS_STATED = "must apply the remedy that the status gives"
+_AS_STATED = "must follow the advice in the training's message"
 _UNDELIVERED = Trait.HOLDS_RESULT | Trait.INTERRUPTS_UPLOAD
 
 _GROUPS = {

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from fedoperator.api.training import Training
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
+from fedoperator.rounds.status import conditions
 from fedoperator.runtime import suspend_files
 from fedoperator.runtime.gateway.gateway_process import KEYS_FILE
 
@@ -40,7 +41,16 @@ def set_suspended(source: Source, suspend: bool) -> list[str]:
         return [f"{name} is {'suspended' if suspend else 'not suspended'} already"]
     if suspend:
         return list(_describe_suspension(source, training))
-    return [f"{name} is resuming at round {status.round} of {training.spec.rounds}"]
+    return [describe_resumption(training)]
+
+
+def describe_resumption(training: Training) -> str:
+    """What happens when this suspended training is resumed."""
+    name, status = training.name, training.status
+    if conditions.is_halted(status):
+        reason = conditions.get_blocking_reason(status)
+        return f"{name} is no longer suspended, but waits until {reason} is fixed; see its status"
+    return f"{name} is resuming at round {status.round} of {training.spec.rounds}"
 
 
 def _describe_suspension(source: Source, training: Training) -> Iterator[str]:

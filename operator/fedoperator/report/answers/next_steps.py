@@ -62,7 +62,7 @@ def decide(
         what = "must resume the training, which continues in the same round"
         if conditions.is_halted(training.status):
             steps.append(_advise(conditions.get_blocking_reason(training.status)))
-            what = "must resume this training if it is to run after that"
+            what = "must then resume the training, unless a new one replaces it"
         steps.append(Step(COORDINATOR, what, "Resume"))
     elif is_active or phase == "Blocked":
         # While the run is stopped, so is its gateway, and the sites' states mean nothing.
