@@ -29,7 +29,8 @@ class Stop(Model):
     """The training ends once the metric is at least (Max) or at most (Min) `target`."""
 
     patience: Annotated[int, Field(ge=1, le=1000)] | None = None
-    """Stop after this many consecutive evaluations without a new best value."""
+    """Stop after this many consecutive evaluations without a new best value. The best model stays
+    on the exchange volume, and spec.result: Best delivers it."""
 
     mode: Literal["Max", "Min"] | None = None
     """Whether larger (Max) or smaller (Min) is better. Defaults to Min for the metrics that

@@ -66,7 +66,8 @@ class Keep(Model):
     """Number of latest rounds whose update files stay on the exchange volume."""
 
     best: Annotated[int, Field(ge=0, le=100)] = 0
-    """Number of best global models to keep, however old they are."""
+    """Number of best global models to keep, however old they are. With spec.result: Best, at least
+    one is kept."""
 
     metric: MetricName | None = None
     """Metric whose total ranks the best models. By default, they are ranked as in spec.stop."""

@@ -107,6 +107,31 @@ class Spread(StatusModel):
 Spreads = Annotated[dict[str, Spread], Field(max_length=20)]
 
 
+class Result(StatusModel):
+    """The model that a training delivers, with its own scores."""
+
+    round: int
+    """Number of the round that published the model."""
+
+    model: GlobalModel
+    """Path and digest of the model."""
+
+    metrics: Metrics = {}
+    """Metrics of the model, including the totals of evaluation.memorization."""
+
+    from_counts: MetricNames = []
+    """The metrics that are over all records, rather than means over participants."""
+
+    label_scores: LabelScores | None = None
+    """Precision, recall and F1 of each label, if the metrics come from counts by label."""
+
+    spread: Spreads = {}
+    """For each metric, the evaluators with the worst and the best value."""
+
+    missing_evaluators: MessageText = ""
+    """The evaluators that the metrics lack, like north (Late). Only the first three are named."""
+
+
 class PersonalizedMetric(StatusModel):
     """A metric before and after the participants fine-tuned the global model for themselves."""
 
@@ -159,7 +184,7 @@ class EarlierTraining(StatusModel):
     """Its --out folder, with `fedtrain run`."""
 
     model: GlobalModel
-    """Its final model, which round 0 copies."""
+    """Its result, which round 0 copies."""
 
     base: FetchedModel | None = None
     """Its base model, if that came from the Hugging Face Hub."""
@@ -267,7 +292,11 @@ class TrainingStatus(StatusModel):
     """Quarantined participants, each with the last round that excludes it. May be truncated."""
 
     global_model: GlobalModel | None = None
-    """The last published global model, which is the result so far."""
+    """The last published global model, which is the result so far unless `result` is set."""
+
+    result: Result | None = None
+    """With spec.result: Best, the first model of `kept` and its scores. It is not set until a
+    model has been ranked."""
 
     output: OutputStatus | None = None
 
@@ -334,7 +363,7 @@ class TrainingStatus(StatusModel):
     """Number of evaluations in a row without a new best model, which stop.patience limits."""
 
     kept: Annotated[list[BestModel], Field(max_length=100)] = []
-    """The global models that keep.best keeps, the best first."""
+    """The global models that keep.best or spec.result keeps, the best first."""
 
     personalized: Annotated[dict[str, PersonalizedMetric], Field(max_length=20)] = {}
     """Each metric before and after the fine-tuning by spec.personalization.fineTune."""

@@ -104,6 +104,10 @@ class TrainingSpec(Model):
     evaluation: Evaluation | None = None
     personalization: Personalization | None = None
     keep: Keep = Keep()
+    result: Literal["Last", "Best"] | None = None
+    """The final model, which spec.output, exports, sites and model.from get. Last (the default):
+    that of the last round. Best: the best evaluated one, by keep.metric or else spec.stop."""
+
     output: Output | None = None
     history: Annotated[int, Field(ge=2, le=10000)] = 1000
     """Number of FederatedRounds to keep; older ones are deleted."""
@@ -328,6 +332,19 @@ class TrainingSpec(Model):
         if self.keep.metric is None:
             return self.stopping
         return Stop(metric=self.keep.metric, mode=self._mode(self.keep.metric), patience=1)
+
+    @property
+    def delivers_best(self) -> bool:
+        return self.result == "Best"
+
+    @property
+    def kept_best(self) -> int:
+        """keep.best, but at least 1 if the best model is the result."""
+        return max(self.keep.best, 1) if self.delivers_best else self.keep.best
+
+    @property
+    def has_patience(self) -> bool:
+        return self.stop is not None and self.stop.patience is not None
 
     def _mode(self, metric: str) -> Literal["Max", "Min"]:
         return "Min" if self.less_is_better(metric) else "Max"

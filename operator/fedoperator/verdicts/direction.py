@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from fedoperator.api.evaluation import Stop
 from fedoperator.api.metric_names import guess_less_is_better
 from fedoperator.api.status import BestModel, Spread
 from fedoperator.api.training import Training, TrainingSpec
@@ -47,6 +48,14 @@ def orient(spread: Spread, less_is_better: bool) -> Spread:
     ends = (spread.worst, spread.best)
     worst, best = sorted(ends, key=lambda end: end.value, reverse=less_is_better)
     return Spread(worst=worst, best=best)
+
+
+def find_end(spread: Spread | None, ranking: Stop | BestModel) -> float | None:
+    """The value of the worst or of the best evaluator, whichever `ranking.of` names."""
+    if spread is None:
+        return None
+    spread = orient(spread, ranking.mode == "Min")
+    return (spread.worst if ranking.of == "Worst" else spread.best).value
 
 
 def find_best(training: Training) -> BestModel | None:

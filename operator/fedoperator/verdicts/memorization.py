@@ -21,23 +21,33 @@ _MOST_LINES = 5
 
 def count_checked(training: Training, number: int) -> int:
     """How many participants have reported a check of the global model of the round `number`."""
-    past = (one.metrics for one in training.status.evaluations or () if one.round == number)
-    return max(0, int(next(past, {}).get(CHECKED_PARTICIPANTS, 0)))
+    return max(0, int(_collect_metrics(training).get(number, {}).get(CHECKED_PARTICIPANTS, 0)))
+
+
+def _collect_metrics(training: Training) -> dict[int, dict[str, float]]:
+    """The metrics by round, including those of a result older than status.evaluations."""
+    found = {past.round: past.metrics for past in training.status.evaluations or ()}
+    if (result := training.status.result) is not None:
+        found[result.round] = result.metrics
+    return found
 
 
 def describe_rounds(training: Training) -> list[str]:
-    """A line for each of the last checked models."""
-    lines = []
-    for past in training.status.evaluations or ():
-        if not all(name in past.metrics for name in BY_ROUND):
+    """A line for each of the last checked models, and for status.result."""
+    lines = {}
+    for number, metrics in sorted(_collect_metrics(training).items()):
+        if not all(name in metrics for name in BY_ROUND):
             continue
-        checked, records, repeated, auc, unfit = (past.metrics[name] for name in BY_ROUND)
+        checked, records, repeated, auc, unfit = (metrics[name] for name in BY_ROUND)
         line = (
-            f"round {past.round}: {describe_repeats(repeated, records)} "
+            f"round {number}: {describe_repeats(repeated, records)} "
             f"at {pluralize(int(checked), 'participant')}, mean AUC {auc:.2f}"
         )
-        lines.append(f"{line}, but unfit at {unfit:.0f}" if unfit else line)
-    return lines[-_MOST_LINES:]
+        lines[number] = f"{line}, but unfit at {unfit:.0f}" if unfit else line
+    shown = list(lines)[-_MOST_LINES:]
+    if training.status.result is not None:
+        shown.append(training.status.result.round)
+    return [line for number, line in lines.items() if number in shown]
 
 
 def format_lines(training: Training, last: FederatedRound | None) -> Iterator[str]:

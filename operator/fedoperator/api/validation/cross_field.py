@@ -22,7 +22,13 @@ from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, ConditionalRule, Rule
 from fedoperator.api.field_types import ALL_HAVE_SCRATCH
 from fedoperator.api.strategy import COORDINATEWISE, COUNTING, cel_lacks_trait
 from fedoperator.api.training import TrainingSpec
-from fedoperator.api.validation import custom_strategy, evaluation, evaluation_only, shared_noise
+from fedoperator.api.validation import (
+    custom_strategy,
+    evaluation,
+    evaluation_only,
+    result,
+    shared_noise,
+)
 from fedtrain.contract import STRATEGIES
 
 
@@ -189,6 +195,7 @@ SPEC_RULES = (
     *evaluation_only.RULES,
     *personalization.RULES,
     *privacy.RULES,
+    *result.RULES,
     *secagg_rules.RULES,
     *shared_noise.RULES,
     *scheduling.RULES,

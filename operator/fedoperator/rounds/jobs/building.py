@@ -17,6 +17,7 @@ from fedoperator.rounds.privacy import privacy_unit
 from fedoperator.rounds.privacy.privacy_budget import task_budget
 from fedoperator.rounds.scores import baseline_alone
 from fedoperator.rounds.workloads import W, Workload
+from fedoperator.verdicts.result import find_result, list_protected
 from fedtrain import contract
 from fedtrain.contract import ModelRef, Role, Task
 
@@ -50,7 +51,8 @@ def build_workload(
 
 
 def _build_output(training: Training, key: AttemptKey) -> Workload | None:
-    output, model = training.spec.output, training.status.global_model
+    output, result = training.spec.output, find_result(training)
+    model = result.model if result else None
     is_check = training.status.output is None
     if output is None or (is_check and key.round > 0):
         return None  # after a crash, an edit has let the rounds continue
@@ -295,7 +297,7 @@ def _aggregate_task(
         adapters = {"aggregation": spec.adapters.aggregation, "ranks": ranks}
     number = rnd.spec.round
     kept = [
-        *(best.model for best in training.status.kept),
+        *(best.model for best in list_protected(training)),
         baseline_alone.find_initial_model(training),
     ]
     folder = contract.gathered_folder if role is Role.GATHER else contract.global_folder

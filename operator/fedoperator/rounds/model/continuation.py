@@ -13,6 +13,7 @@ from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.observed import Problem
 from fedoperator.verdicts import guarantee
+from fedoperator.verdicts.result import find_result
 from fedtrain import contract
 
 FIELD = "spec.model.from"
@@ -50,16 +51,16 @@ def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
 
 
 def pin(training: Training, earlier: Training, folder: str | None = None) -> Training:
-    """Record the final model of `earlier`, for which `find_problem` found none. `folder` is its
+    """Record the result of `earlier`, for which `find_problem` found none. `folder` is its
     --out folder, or None on a cluster."""
-    spec, model = earlier.spec, earlier.status.global_model
-    assert model is not None, "it has succeeded"
+    spec, result = earlier.spec, find_result(earlier)
+    assert result is not None, "it has succeeded"
     pinned = EarlierTraining(
         name=earlier.name,
         uid=earlier.uid,
         claim_name=None if folder else spec.exchange.claim_for(earlier.name),
         folder=folder,
-        model=model.replace(base_model=_find_base_digest(earlier)),
+        model=result.model.replace(base_model=_find_base_digest(earlier)),
         base=earlier.status.base,
         privacy=guarantee.describe_record(earlier),
     )

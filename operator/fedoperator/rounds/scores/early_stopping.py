@@ -3,8 +3,9 @@
 from fedoperator.api.evaluation import Stop
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
-from fedoperator.api.status import BestModel
+from fedoperator.api.status import BestModel, Result
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.rounds.scores import evaluation, scoring
 from fedoperator.verdicts import direction
 
 
@@ -26,11 +27,7 @@ def metric_value(criterion: Stop, status: RoundStatus) -> float | None:
     """The value by which `criterion` ranks a round's model, or None if nobody measured it."""
     if criterion.of == "Mean":
         return status.metrics.get(criterion.metric)
-    spread = status.spread.get(criterion.metric)
-    if spread is None:
-        return None
-    spread = direction.orient(spread, criterion.mode == "Min")
-    return (spread.worst if criterion.of == "Worst" else spread.best).value
+    return direction.find_end(status.spread.get(criterion.metric), criterion)
 
 
 def _rank(model: BestModel) -> tuple[bool, float]:
@@ -58,7 +55,7 @@ def track_best(training: Training, rounds: Rounds) -> tuple[BestModel | None, in
 
 def rank_best(training: Training, rounds: Rounds) -> list[BestModel]:
     """The models that `spec.keep.best` keeps, the best first; of equal models the earlier first."""
-    criterion, count = training.spec.ranking, training.spec.keep.best
+    criterion, count = training.spec.ranking, training.spec.kept_best
     if criterion is None or not count:
         return []
     ranked = {b.round: b for b in training.status.kept if _is_comparable(criterion, b)}
@@ -67,6 +64,27 @@ def rank_best(training: Training, rounds: Rounds) -> list[BestModel]:
         if measured is not None:
             ranked[number] = _as_best(criterion, number, measured, rnd.status)
     return sorted(ranked.values(), key=lambda b: (_rank(b), b.round))[:count]
+
+
+def record_result(training: Training, rounds: Rounds) -> Result | None:
+    """The new status.result. It copies the best round's scores, since spec.history deletes them."""
+    ranked = rank_best(training, rounds) if training.spec.delivers_best else []
+    if not ranked:
+        return None
+    best, known = ranked[0], training.status.result
+    status = rounds[best.round].status if best.round in rounds else RoundStatus()
+    if not status.metrics and known is not None and known.round == best.round:
+        return known  # its round is no longer read, or was deleted and recreated
+    assert best.model is not None, "only published models are evaluated"
+    return Result(
+        round=best.round,
+        model=best.model,
+        metrics=status.metrics,
+        from_counts=status.from_counts,
+        label_scores=scoring.find_label_scores(status),
+        spread=status.spread,
+        missing_evaluators=evaluation.name_missing(status.evaluation),
+    )
 
 
 def _list_trained(rounds: Rounds) -> list[tuple[int, FederatedRound]]:

@@ -64,8 +64,14 @@ def list_evaluators(spec: TrainingSpec) -> list[str]:
 
 def describe_missed(tasks: Sequence[TaskStatus]) -> str:
     """`not evaluated by north (Late)`, or "" if no evaluator is missing from the metrics."""
+    missing = name_missing(tasks)
+    return f"not evaluated by {missing}" if missing else ""
+
+
+def name_missing(tasks: Sequence[TaskStatus]) -> str:
+    """`north (Late)`: the first evaluators that are missing from the metrics, or ""."""
     missing = [f"{t.name} ({t.reason or t.state})" for t in tasks if t.state in ("Failed", "Late")]
-    return f"not evaluated by {join_first(missing, 3)}" if missing else ""
+    return join_first(missing, 3) if missing else ""
 
 
 def _has_no_evaluator(tasks: Sequence[TaskStatus]) -> bool:

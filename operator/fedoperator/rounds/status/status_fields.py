@@ -55,6 +55,7 @@ def build_metric_fields(training: Training, rounds: Rounds) -> dict[str, object]
     best, since_best = early_stopping.track_best(training, rounds)
     kept = early_stopping.rank_best(training, rounds)
     found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
+    found["result"] = early_stopping.record_result(training, rounds)
     found["baselines"] = baselines.compare(training, rounds)
     first = 0 if training.spec.only_evaluates else 1  # otherwise round 0 is only a baseline
     evaluated = [r for r in _published_rounds(rounds) if r.status.metrics and r.spec.round >= first]

@@ -23,6 +23,7 @@ from fedoperator.rounds.scores import (
     personalization,
 )
 from fedoperator.rounds.status import blockers, status_fields, stuck_tasks
+from fedoperator.verdicts.result import describe_unranked
 
 SUSPENDED = Problem(
     reason="Suspended",
@@ -75,10 +76,22 @@ def _describe_success(training: Training, rounds: Rounds) -> Problem:
     if lost := status_fields.count_lost_updates(training, rounds):
         text += f"; {pluralize(lost, 'update')} {'was' if lost == 1 else 'were'} lost"
     text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
-    if missed := evaluation.describe_missed(rounds[max(rounds)].status.evaluation):
-        text += f"; the last model was {missed}"
+    text += _describe_result(training, rounds)
     text += baselines.describe_missing(baselines.compare(training, rounds))
     return Problem(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
+
+
+def _describe_result(training: Training, rounds: Rounds) -> str:
+    """The clauses that name a best model, and the evaluators that the result's scores lack."""
+    best = early_stopping.record_result(training, rounds)
+    if best is not None:
+        text, missing = f"; the result is the model of round {best.round}", best.missing_evaluators
+        return f"{text}, which was not evaluated by {missing}" if missing else text
+    warning = describe_unranked(training)
+    text = f"; {warning}" if warning else ""
+    if missed := evaluation.describe_missed(rounds[max(rounds)].status.evaluation):
+        text += f"; the last model was {missed}"
+    return text
 
 
 def _is_evaluating(training: Training, rounds: Rounds, *, is_result: bool = False) -> bool:
