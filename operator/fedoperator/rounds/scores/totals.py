@@ -12,10 +12,18 @@ from fedtrain.contract import drop_memorization
 
 OVER_RECORDS = "over all records"
 MEAN = "mean over participants"
+UNWEIGHTED = f"unweighted {MEAN}"
 
 
 def describe_basis(*, from_counts: bool) -> str:
     return OVER_RECORDS if from_counts else MEAN
+
+
+def is_unweighted(status: RoundStatus) -> bool:
+    """Whether a round has means of several evaluators that all sent 1, the default of `samples`."""
+    samples = [task.samples for task in status.evaluation if task.state == "Reported"]
+    has_means = any(name not in status.from_counts for name in drop_memorization(status.metrics))
+    return has_means and len(samples) > 1 and set(samples) == {1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,10 +33,12 @@ class Totals:
     metrics: Mapping[str, float]
     from_counts: Container[str]
     is_single: bool
+    is_unweighted: bool = False
 
     @classmethod
     def from_round(cls, status: RoundStatus) -> Self:
-        return cls(status.metrics, status.from_counts, len(status.evaluation) == 1)
+        is_single = len(status.evaluation) == 1
+        return cls(status.metrics, status.from_counts, is_single, is_unweighted(status))
 
     @classmethod
     def from_training(cls, training: Training) -> Self:
@@ -40,6 +50,8 @@ class Totals:
 
     def describe(self, metric: str) -> str:
         """`over all records`, `mean over participants`, or "" for a single evaluator."""
+        if self.is_unweighted and metric not in self.from_counts:
+            return UNWEIGHTED
         return "" if self.is_single else describe_basis(from_counts=metric in self.from_counts)
 
     def annotate(self, text: str, metric: str) -> str:
@@ -55,7 +67,7 @@ class Totals:
 
     def format(self, separator: str = "  ", equals: str = " ") -> str:
         """`macro_f1 0.9 (over all records)  loss 0.2 (mean over participants)`."""
-        groups: dict[str, list[str]] = {OVER_RECORDS: [], MEAN: [], "": []}
+        groups: dict[str, list[str]] = {OVER_RECORDS: [], MEAN: [], UNWEIGHTED: [], "": []}
         for name, value in sorted(drop_memorization(self.metrics).items()):
             groups[self.describe(name)].append(f"{name}{equals}{value:.4g}")
         return separator.join(
@@ -68,4 +80,6 @@ class Totals:
 def describe_series(rounds: Iterable[Totals], metric: str) -> str:
     """What a metric's totals are in several rounds; "" if there are none."""
     bases = {totals.describe(metric) for totals in rounds if metric in totals.metrics} - {""}
-    return f"{OVER_RECORDS}, but {MEAN} in some rounds" if len(bases) > 1 else "".join(bases)
+    if len(bases) < 2:
+        return "".join(bases)
+    return f"{OVER_RECORDS}, but {MEAN} in some rounds" if OVER_RECORDS in bases else MEAN
