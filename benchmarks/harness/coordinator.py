@@ -144,13 +144,16 @@ class Coordinator(GatewayProcess):
         rounds: int = 2,
         card: CardFacts | None = None,
         is_shared: bool = True,
+        last_folder: str | None = None,
     ) -> None:
         """Announce the training to sites whose participants have their names. `model` is the final
-        model, of round `number`."""
+        model, of round `number`, and `last_folder` is as in `FinalModel`."""
         final = None
         if model is not None and is_shared:
             digest, facts = contract.split_digest(model.digest)[0], card or CardFacts()
-            final = FinalModel(round=number, folder=model.path, digest=digest, card=facts)
+            final = FinalModel(
+                round=number, folder=model.path, digest=digest, card=facts, last_folder=last_folder
+            )
         announcement = Announcement(
             uid=self.uid,
             name=self.training,

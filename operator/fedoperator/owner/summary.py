@@ -28,6 +28,7 @@ from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.ledger import overview
 from fedoperator.sites.records.results import final_models
 from fedoperator.sites.records.results.history import History
+from fedoperator.sites.records.results.lines import describe_choice
 from fedoperator.sites.records.storage import LOG_FILE
 from fedoperator.verdicts import gain_text
 from fedtrain import contract
@@ -77,6 +78,8 @@ def _describe_gains(path: Path) -> _Fields:
     except UsageError as error:
         yield "Problem", str(error)
         return
+    if choice := describe_choice(result.round, result.last_round):
+        yield "Model", choice
     for name, own in result.figures.items():
         if found := own.judge(result.criterion):
             yield "Verdict", f"for {name}, {gain_text.describe(found)}"

@@ -15,19 +15,26 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.jobs.building import preview_workload
 from fedoperator.rounds.privacy import readiness
 from fedoperator.verdicts import guarantee, main_metric, memorization
+from fedoperator.verdicts.result import find_result
 from fedtrain.contract import ModelRef, split_digest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinalModel:
-    """The last global model of a training that has succeeded. `folder` is relative to the
-    training's folder on the exchange, and `digest` covers only the model's tensors."""
+    """The result of a training that has succeeded.
+
+    Args:
+        folder: Relative to the training's folder on the exchange.
+        digest: That of the model's tensors only.
+        last_folder: The folder of the last global model, if the result is an earlier one.
+    """
 
     round: int
     folder: str
     digest: str
     # Unchecked, because an odd fact must cost the site its notice, and not stop the gateway.
     card: Annotated[CardFacts, BeforeValidator(lambda facts: CardFacts(**facts))]
+    last_folder: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,6 +126,8 @@ class Announcement:
             del card["metric"], card["less_is_better"]
         if self.model is not None and self.model.card.checked is None:
             del document["model"]["card"]["checked"]
+        if self.model is not None and self.model.last_folder is None:
+            del document["model"]["last_folder"]
         return document | ({"requests": self.requests} if self.requests else {})
 
     @classmethod
@@ -155,10 +164,11 @@ def _build_requests(
 
 
 def _describe_final_model(training: Training) -> FinalModel | None:
-    spec, base, model = training.spec, training.status.base, training.status.global_model
-    if model is None:
+    spec, base, last = training.spec, training.status.base, training.status.global_model
+    result = find_result(training)
+    if result is None or last is None:
         return None
-    goal = main_metric.find_own(spec)
+    model, goal = result.model, main_metric.find_own(spec)
     card = CardFacts(
         base_hub=base.hub if base else None,
         base_commit=base.commit if base else None,
@@ -169,5 +179,10 @@ def _describe_final_model(training: Training) -> FinalModel | None:
         less_is_better=goal.less_is_better if goal else None,
         checked=min(memorization.count_checked(training, model.round), len(spec.by_name)) or None,
     )
-    digest = split_digest(model.digest)[0]
-    return FinalModel(round=model.round, folder=model.folder, digest=digest, card=card)
+    return FinalModel(
+        round=model.round,
+        folder=model.folder,
+        digest=split_digest(model.digest)[0],
+        card=card,
+        last_folder=None if last.round == model.round else last.folder,
+    )

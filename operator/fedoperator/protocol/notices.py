@@ -83,6 +83,7 @@ class TrainingResult(Message):
         digest: The digest of its tensors, as in the manifest.json among `files`.
         files: The size of each file at `GET /v1/trainings/UID/result/FILE`.
         patches: The bytes that it takes to rebuild it from each earlier global model.
+        last_round: The training's last round, if `spec.result` has chosen an earlier model.
     """
 
     round: Count
@@ -90,9 +91,10 @@ class TrainingResult(Message):
     files: Annotated[Mapping[_FileName, _FileSize], Field(min_length=1, max_length=MAX_FILES)]
     card: CardFacts = CardFacts()
     patches: PatchSizes = field(default_factory=dict)
+    last_round: Count | None = None
 
     def is_omitted(self, key: str, value: object) -> bool:
-        return key == "patches" and not value
+        return key in ("patches", "lastRound") and not value
 
 
 class Introduction(Message):

@@ -37,9 +37,10 @@ from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.consent import coverage
 from fedoperator.sites.records.results import final_models, lines
 from fedoperator.sites.records.results.history import Entry, History
-from fedtrain.contract import RECIPE_FILE, ModelRef, Role
+from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE, RECIPE_FILE, ModelRef, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
+from tests.support.sites import owner_page
 from tests.support.sites.agent import Agent, agent, over
 from tests.support.sites.patched_models import PatchedModels
 from tests.support.sites.typo import Typo
@@ -71,6 +72,7 @@ class Site:
         self.spec = ConsentSpec(allow=coverage.build_request(self.offer))
         self.said: list[str] = []
         self.notices: Any = None
+        self.last_folder: str | None = None
         self.restart()
 
     def restart(self) -> None:
@@ -102,7 +104,9 @@ class Site:
 
     def hear(self, phase: str, card: notices.CardFacts | None = None, **changes: str) -> None:
         """Let the coordinator enter a phase, and wait until the gateway lists it."""
-        self.coordinator.announce("north", phase=phase, model=self.model, card=card)
+        self.coordinator.announce(
+            "north", phase=phase, model=self.model, card=card, last_folder=self.last_folder
+        )
 
         def is_listed() -> bool:
             self.notices, _ = notices.parse_notices(self.client.request("GET", "offers"))
@@ -197,6 +201,52 @@ def test_the_model_is_stored_confirmed_and_announced_once(site: Site, tmp_path: 
     site.restart()
     site.poll()
     assert site.said == said
+
+
+def test_an_earlier_result_has_its_own_round_and_figures(site: Site, tmp_path: Path) -> None:
+    site.take_part()
+    for number in range(3, 8):
+        last = site.coordinator.model(
+            number, next(SIZES), strategy="FedAvg", contributors=["north"]
+        )
+        offer = replace(site.offer, task=replace(site.offer.task, round=number, model=last))
+        site.write_receipt(offer, loss=number)
+        site.keeper.record_task(offer, site.spec.give)
+    site.last_folder = last.path
+    site.restart()
+    site.hear("Succeeded")
+    site.reports()
+    site.assert_complete()
+    root, card = site.folder.root, (site.result / "README.md").read_text()
+    assert "| loss | north | - | - | 0.25 |" in card
+    page = owner_page.read_text(owner_page.write_file(root))
+    assert all("round 2 of 7" in text for text in (site.said[0], card, page))
+    assert all("after 7 rounds" in text for text in (site.said[0], page))
+
+    shutil.move(site.result, tmp_path / "moved")
+    (outcome,) = outcomes.collect(root, History(root).entries, None)
+    assert outcome.scores["north"].together == {"loss": 0.25}
+
+
+def test_the_passages_are_those_of_the_result(site: Site, capsys) -> None:
+    def show(*options: str) -> str:
+        assert main.main(["site", "passages", f"--out={site.folder.root}", *options]) == 0
+        return capsys.readouterr().out
+
+    answers = site.folder.scratch("north") / site.coordinator.root.name / "north" / ANSWERS_FOLDER
+    answers.mkdir(parents=True)
+    for number in (2, 7, 10):
+        (answers / PASSAGES_FILE.format(number)).write_text(f"passage {number}")
+    assert "passage 10" in show()
+    site.take_part()
+    site.hear("Succeeded")
+    site.reports()
+    shutil.rmtree(site.result)
+    assert "passage 2" in show()
+    assert "passage 10" not in show()
+    assert "passage 7" in show("--round=7")
+    (answers / PASSAGES_FILE.format(2)).unlink()
+    assert "round 2, which north has not checked" in show()
 
 
 def test_the_owner_learns_that_a_participant_is_missing(site: Site) -> None:

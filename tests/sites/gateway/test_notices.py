@@ -12,6 +12,7 @@ import pytest
 from benchmarks.harness.coordinator import UID, Coordinator, until
 from fedoperator.protocol.announcement import Announcement
 from fedoperator.protocol.notices import ResultReport, TrainingNotice, parse_notices
+from fedoperator.runtime.gateway.notice_files import ANNOUNCEMENT_FILE
 from fedoperator.sites.gateway.notice_board import NoticeBoard
 from fedtrain import contract
 
@@ -53,6 +54,8 @@ def test_only_a_contributor_gets_the_model_and_never_the_servers_state(
     assert notice.result.digest == contract.split_digest(model.digest)[0] != model.digest
     sizes = {name: len(fetch(coordinator, north, name).data) for name in notice.result.files}
     assert sizes == notice.result.files
+    assert b"lastRound" not in coordinator.ask(north, "GET", "offers").data
+    assert "last_folder" not in (coordinator.out / ANNOUNCEMENT_FILE).read_text()
     manifest = fetch(coordinator, north, contract.MANIFEST_FILE).json
     assert (manifest["digest"], manifest["accepted"]) == (notice.result.digest, [])
     part = fetch(coordinator, north, contract.MODEL_FILE, headers={"Range": "bytes=100-199"})
@@ -74,6 +77,20 @@ def test_only_a_contributor_gets_the_model_and_never_the_servers_state(
 
     (coordinator.root / model.path / contract.MANIFEST_FILE).unlink()
     assert wait_for_notice(coordinator, north, "Succeeded").withheld == "ModelMissing"
+
+
+@pytest.mark.promise
+def test_an_earlier_result_goes_to_later_contributors_and_nobody_else(
+    coordinator: Coordinator, north: str, south: str
+) -> None:
+    best = coordinator.model(2, 100, strategy="FedAvg", contributors=["east"])
+    last = coordinator.model(7, 200, strategy="FedAvg", contributors=["east", north])
+    coordinator.announce(north, south, phase="Succeeded", model=best, last_folder=last.path)
+    result = wait_for_notice(coordinator, north, "Succeeded").result
+    assert (result.round, result.last_round, result.digest) == (2, 7, best.digest)
+    assert fetch(coordinator, north, contract.MANIFEST_FILE).json["digest"] == best.digest
+    assert wait_for_notice(coordinator, south, "Succeeded").withheld == "NoContribution"
+    assert fetch(coordinator, south, contract.MODEL_FILE).status == 410
 
 
 def test_the_model_is_withheld_unless_the_training_has_succeeded_and_shares_it(

@@ -63,9 +63,10 @@ def _render_outcome(outcome: Outcome) -> Raw:
         if outcome.has_failed:
             text = f"The training failed in round {outcome.round}, so there is no model."
         state = widgets.badge("Failed", "bad") if outcome.has_failed else widgets.badge("No model")
-        repeats = map(_render_repeats, outcome.scores.values())  # of the last evaluated model
+        repeats = list(map(_render_repeats, outcome.scores.values()))
+        subject = paragraph(outcome.subject) if outcome.subject and any(repeats) else None
         problem = paragraph(outcome.problem or text)
-        return widgets.card(join([title, state]), problem, *repeats, key=key)
+        return widgets.card(join([title, state]), problem, subject, *repeats, key=key)
     findings = {
         name: describe_gain(scores, outcome.criterion) for name, scores in outcome.scores.items()
     }
@@ -73,6 +74,7 @@ def _render_outcome(outcome: Outcome) -> Raw:
     compared = any(scores.alone or scores.together for scores in outcome.scores.values())
     return widgets.card(
         join([title, widgets.badge(f"Finished after {pluralize(outcome.round, 'round')}")]),
+        outcome.subject and paragraph(outcome.subject),
         outcome.shortfall and paragraph(outcome.shortfall),
         *(_render_scores(outcome, name, finding) for name, finding in findings.items()),
         markup.note(_MEANING if compared else ""),
@@ -107,7 +109,7 @@ def _render_repeats(scores: Measured) -> Raw | None:
     if (found := Memorization.from_metrics(scores.together)) is None:
         return None
     where = paragraph(
-        "To read the passages, also for earlier models, run ",
+        "To read the passages, also for other rounds, run ",
         Code("fedtrain site passages"),
         " where your agent runs, or look on the scratch claim that you gave the training.",
     )

@@ -192,6 +192,8 @@ class Outcome:
     """A training that has ended.
 
     Args:
+        round: Its last round.
+        subject: Which model the scores are about, unless that is the last round's.
         scores: What each of the site's participants has measured on its own data.
         criterion: The training's own metric, if it has one and the site was told.
         folder: Where the model is, or nothing if the site does not have it.
@@ -206,6 +208,7 @@ class Outcome:
     uid: str
     has_failed: bool = False
     round: int = 0
+    subject: str = ""
     scores: Mapping[str, Measured]
     criterion: Criterion | None = None
     folder: str = ""

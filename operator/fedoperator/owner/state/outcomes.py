@@ -16,6 +16,7 @@ from fedtrain.cards import card_code
 END_PHASES = ("Succeeded", "Failed")
 
 _COPY = "copy"
+_LAST_TESTED = "These figures are for the last model that your site tested."
 
 
 def collect(root: Path, history: Mapping[str, Entry], namespace: str | None) -> list[Outcome]:
@@ -43,7 +44,8 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
     return Outcome(
         name=escape.line(result.origin.name),
         uid=escape.line(result.uid),
-        round=result.round,
+        round=result.last_round or result.round,
+        subject=lines.describe_choice(result.round, result.last_round),
         scores={name: _convert(own) for name, own in result.figures.items()},
         criterion=replace(goal, metric=escape.line(goal.metric)) if goal else None,
         folder=locate(path),
@@ -64,10 +66,17 @@ def _convert(own: final_models.Figures) -> Measured:
 def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Outcome]:
     for uid, entry in history.items():
         if entry.phase in END_PHASES and entry.participants and uid not in stored:
-            name, has_failed = escape.line(entry.name), entry.phase == "Failed"
-            last = {
-                escape.line(participant): Measured(together=list(own.evaluated.values())[-1])
-                for participant, own in entry.participants.items()
-                if own.evaluated
-            }
-            yield Outcome(name=name, uid=uid, has_failed=has_failed, round=entry.round, scores=last)
+            scores = {}
+            for participant, own in entry.participants.items():
+                # The owner may have moved the final model, which need not be the last tested one.
+                digest = entry.stored or next(reversed(own.evaluated), "")
+                if digest in own.evaluated:
+                    scores[escape.line(participant)] = Measured(together=own.evaluated[digest])
+            yield Outcome(
+                name=escape.line(entry.name),
+                uid=uid,
+                has_failed=entry.phase == "Failed",
+                round=entry.round,
+                subject="" if entry.stored else _LAST_TESTED,
+                scores=scores,
+            )

@@ -16,7 +16,7 @@ from fedoperator.protocol.notices import TrainingNotice, TrainingResult
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.sites.gateway import model_files, patches
 from fedoperator.sites.gateway.model_files import ModelFiles
-from fedtrain.contract import MANIFEST_FILE, training_folder
+from fedtrain.contract import MANIFEST_FILE, parse_global_folder, training_folder
 
 
 class NoticeBoard:
@@ -145,10 +145,14 @@ def _summarize(site: str, announcements: Mapping[str, Announcement]) -> dict[str
 def _read_result(
     root: Path, final: FinalModel, _modified_at: int
 ) -> tuple[ModelFiles, TrainingResult, frozenset[str]]:
-    """A final model, and the participants of which it contains an update from any round."""
+    """A final model, and the participants that have had an update accepted in any round."""
     model = model_files.read_global_model(root / final.folder, is_final=True)
     sizes = patches.describe_chain(patches.read_chain(root, final.folder, final.digest))
     result = TrainingResult(
         round=final.round, digest=final.digest, files=model.sizes, patches=sizes, card=final.card
     )
-    return model, result, frozenset(json.loads(model.manifest).get("last_accepted", ()))
+    last = model
+    if final.last_folder is not None:  # only its manifest knows who contributed after the result
+        last = model_files.read_global_model(root / final.last_folder, is_final=True)
+        result = replace(result, last_round=parse_global_folder(final.last_folder)[0])
+    return model, result, frozenset(json.loads(last.manifest).get("last_accepted", ()))

@@ -6,11 +6,11 @@ from pathlib import Path
 from fedoperator.cli import parsing, site_flags
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE
+from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE, training_folder
 
 DESCRIPTION = """\
-Show what evaluation.memorization has found in your records, for the last checked model of each
-training. The output quotes your records, so keep it private.
+Show what evaluation.memorization has found in your records, for the final model of each training,
+or else for the last checked one. The output quotes your records, so keep it private.
 
 If your consent gives the trainer a scratch claim of its own, the files are on that claim."""
 
@@ -49,10 +49,37 @@ def run(options: argparse.Namespace) -> int:
     if not files:
         which = "model" if options.round is None else f"model of round {options.round}"
         raise UsageError(f"no {which} has been checked in {scratch}; see evaluation.memorization")
-    for _, file in sorted({file.parent: file for file in files}.items()):
+    final_rounds = _read_final_rounds(options.out) if options.round is None else {}
+    for folder, file in sorted({file.parent: file for file in files}.items()):
+        participant, training, *_ = folder.relative_to(scratch).parts
+        if (number := final_rounds.get(training)) is not None:
+            note = f"The final model of {training} is that of round {number}"
+            if (final := folder / PASSAGES_FILE.format(number)) in files:
+                file = final
+            else:
+                note += f", which {participant} has not checked, so this is another model"
+            print(escape.line(f"{note}:"))
         try:
             text = nofollow.read_text(scratch, file, _MAX_BYTES)  # A trainer has written it.
         except (OSError, ValueError) as error:
             raise UsageError(escape.line(f"cannot read {file}: {error}")) from error
         print(*map(escape.line, [str(file), *text.split("\n")]), sep="\n")
     return 0
+
+
+def _read_final_rounds(out: Path) -> dict[str, int]:
+    """The round of each final model in a site's or a run's directory, by its training's folder."""
+    from fedoperator.runtime.run_directory import RunDir
+    from fedoperator.sites.records.audit import log
+    from fedoperator.sites.records.results import final_models
+    from fedoperator.verdicts.result import find_result
+
+    if (out / "status.yaml").exists() and (run := RunDir(out).read_training()) is not None:
+        result = find_result(run) if run.status.phase == "Succeeded" else None
+        return {} if result is None else {training_folder(run.name, run.uid): result.round}
+    try:  # The log still names a model that the owner has moved elsewhere.
+        received = [one for one in log.read_entries(out) if one.get("event") == final_models.EVENT]
+        return {training_folder(one["training"], one["uid"]): one["round"] for one in received}
+    except (OSError, KeyError, TypeError) as error:
+        why = f"cannot find the final models in {out / log.FOLDER} ({error})"
+        raise UsageError(f"{why}; choose a model with --round") from error

@@ -26,6 +26,7 @@ from fedoperator.sites.records.ledger import spending
 from fedoperator.sites.records.results import adapted, final_models
 from fedoperator.sites.records.results.final_models import Origin
 from fedoperator.sites.records.results.history import Entry
+from fedoperator.sites.records.results.lines import describe_choice
 from fedtrain import contract
 from fedtrain.cards import model_card, recipe_file
 from fedtrain.contract import CHECKED_PARTICIPANTS
@@ -97,10 +98,12 @@ class ResultDownload:
         return target, fault
 
     def plan_rebuild(self) -> patches.Rebuild | None:
-        """How to make the result from the site's last global model, or None if that saves nothing
+        """How to make the result from a global model at the site, or None if that saves nothing
         or a whole download has begun."""
         training = self.folder.exchange / contract.training_folder(self.entry.name, self.uid)
         notice, models = self.notice, storage.list_models(self.folder, training)
+        # Patches only lead forward, and the best model may be older than those at the site.
+        models = [path for path in models if int(path.parent.name) <= notice.round]
         has_begun = os.path.lexists(storage.unfinished_folder(self._received))
         if has_begun or not models or contract.MANIFEST_FILE not in notice.files:
             return None
@@ -190,8 +193,9 @@ class ResultDownload:
             self._received, out, result.recipe.to_dict() if result.recipe else None
         )
         model_card.write_card(self._received, out, result.origin.to_facts(), None)
+        choice = describe_choice(result.round, result.last_round)
         with (out / model_card.FILE).open("a", encoding="utf-8") as card:
-            card.write(figures.render_section(self.entry, result.figures, result.criterion))
+            card.write(figures.render_section(self.entry, result.figures, result.criterion, choice))
             if base is not None and self._is_adapter:
                 card.write(
                     "\nThe adapter loads its base model from the site's copy in "
@@ -238,6 +242,7 @@ class ResultDownload:
         return final_models.StoredResult(
             uid=self.uid,
             round=notice.round,
+            last_round=notice.last_round,
             digest=notice.digest,
             origin=origin,
             base=entry.base,

@@ -29,8 +29,8 @@ from fedtrain import contract
 from fedtrain.cards import model_card
 from fedtrain.contract import ParticipantTask, RecordCounts, Role, describe_budget
 
-_KEPT_EVALUATIONS = 4
-"""Evaluations overlap later rounds, so the final model's need not be the last to finish."""
+_KEPT_EVALUATIONS = 10_001
+"""All models of the longest training, because any of them can turn out to be the best."""
 
 _KEPT_NOTES = 16
 """A note is needed only until its task's receipt is sent."""
@@ -191,9 +191,9 @@ def locate_adapted(folder: RunDir, participant: str, tuned: FineTuning) -> str:
 
 
 def render_section(
-    entry: Entry, figures: Mapping[str, Figures], goal: Criterion | None = None
+    entry: Entry, figures: Mapping[str, Figures], goal: Criterion | None = None, choice: str = ""
 ) -> str:
-    """The model card's section with the site's own figures."""
+    """The model card's section with the site's own figures. `choice` is from `describe_choice`."""
     is_adapted = any(own.adapted for own in figures.values())
     columns = (*COLUMNS, "adapted") if is_adapted else COLUMNS
     rows = [
@@ -202,6 +202,8 @@ def render_section(
         for row in comparison.list_rows({name: own}, columns)
     ]
     lines = ["", "## At this site", ""]
+    if choice:
+        lines += [choice, ""]
     if shortfall := describe_shortfall(entry.reason):
         lines += [shortfall, ""]
     if rows:
@@ -223,6 +225,8 @@ def render_section(
         for name, own in figures.items()
         if (found := own.judge(goal))
     ]
+    if choice and entry.records:
+        notes.append("These counts are from the site's last tasks, not from this model's round:")
     notes += [
         f"The participant {name} {describe_counts(role, counts)}."
         for name, own in sorted(entry.records.items())

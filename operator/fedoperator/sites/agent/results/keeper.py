@@ -36,7 +36,6 @@ RETRY_DELAY, MAX_RETRY_DELAY = 10.0, 3600.0
 """Seconds before a failed download is repeated. They double unless the disk was merely full."""
 
 _SWEEP_INTERVAL = 600.0
-_EVENT = "model received"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -300,9 +299,9 @@ def _record(job: ResultDownload, path: Path) -> None:
         "digest": result.digest,
         "folder": str(path.relative_to(root)),
     }
-    wanted = {"event": _EVENT, **fields}
+    wanted = {"event": final_models.EVENT, **fields}
     if not any(wanted.items() <= entry.items() for entry in audit_log.read_entries(root)):
-        audit_log.append(root, _EVENT, fields)
+        audit_log.append(root, final_models.EVENT, fields)
 
 
 def _explain_failure(error: BaseException, folder: RunDir) -> tuple[str, str]:

@@ -22,6 +22,8 @@ from fedtrain.contract import TrainingFacts
 
 FOLDER = "results"
 RECEIVED = "received"
+EVENT = "model received"
+"""The audit log's event for a stored result."""
 RESULT_FILE = "result.yaml"
 """No file of a model can have this ending, so the coordinator cannot supply this one."""
 
@@ -60,6 +62,7 @@ class StoredResult(StatusModel):
     """The content of `result.yaml`.
 
     Attributes:
+        last_round: The training's last round, if the model is that of an earlier `round`.
         base: The site's copy of the base model, as an absolute path or relative to the agent's
             folder, or None if it has no such folder.
         figures: The site's own figures, by participant.
@@ -69,6 +72,7 @@ class StoredResult(StatusModel):
 
     uid: str
     round: int
+    last_round: int | None = None
     digest: str
     origin: Origin
     base: str | None = None

@@ -34,7 +34,7 @@ class Measurements(StatusModel):
     """The metrics that one participant has measured.
 
     Attributes:
-        evaluated: The metrics of the last few global models, by the digest of their tensors.
+        evaluated: The metrics of the global models, by the digest of their tensors.
         records: The numbers of test records, for `initial`, `alone` and those digests.
         unread: Where an evaluation has left metrics that the agent could not read.
     """

@@ -23,6 +23,13 @@ def describe_shortfall(reason: str) -> str:
     return f"The coordinator says that {_SHORTFALLS[reason]}." if reason in _SHORTFALLS else ""
 
 
+def describe_choice(number: int, last_round: int | None) -> str:
+    """A sentence that names the final model's round, unless that was the last one."""
+    if last_round is None:
+        return ""
+    return f"The final model is that of round {number} of {last_round}, which scored best overall."
+
+
 def format_phase(notice: TrainingNotice) -> str:
     """Announce a phase in which nothing of the training runs."""
     name, number = notice.name, notice.round
@@ -35,7 +42,10 @@ def format_phase(notice: TrainingNotice) -> str:
         return f"{name} has succeeded{but}; it only evaluated a model, so there is no new one"
     # A training that runs out of privacy budget gives up its last round, so only a model tells how
     # many were completed.
-    if notice.result is not None:
-        return f"{name} has succeeded after {pluralize(notice.result.round, 'round')}{but}"
+    if (result := notice.result) is not None:
+        rounds = pluralize(result.last_round or result.round, "round")
+        line = f"{name} has succeeded after {rounds}{but}"
+        choice = describe_choice(result.round, result.last_round)
+        return f"{line}. {choice}" if choice else line
     why = _WITHHELD.get(notice.withheld, "the coordinator offers no final model")
     return f"{name} has succeeded{but}; {why}"
