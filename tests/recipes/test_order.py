@@ -4,6 +4,7 @@ import itertools
 import json
 import random
 from collections import Counter
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -12,8 +13,9 @@ from fedtrain import Round
 from fedtrain.contract import SCRATCH_ENV, count_drawn, history
 from fedtrain.participant.exchange_store import Store
 from fedtrain.recipes.sft.objective import NextTokenObjective
-from fedtrain.recipes.training import time_limit
+from fedtrain.recipes.training import context, time_limit
 from fedtrain.recipes.training.batches import RoundBatches
+from tests.support.privacy.hospital import BUDGET
 from tests.support.recipes.sft import Site
 
 pytestmark = pytest.mark.thorough
@@ -126,6 +128,37 @@ def test_the_owner_is_told_if_the_training_covers_only_a_part(site, capfd):
     warning = "warning: all rounds together train on 6 of 24 records (25%)"
     assert warning in capfd.readouterr().err
     assert warning in next(site.federation.scratch.rglob("data.log")).read_text()
+
+
+@pytest.mark.parametrize(
+    ("length", "epochs"), [({"rounds": 20}, 20), ({"rounds": 13, "steps": 1}, 4.4)]
+)
+def test_the_owner_is_told_in_round_1_of_more_than_four_epochs(site, capfd, length, epochs):
+    site.begin()
+    site.run(site.task(rounds=4))
+    assert "all rounds together" not in capfd.readouterr().err
+    site.run(site.task(1, 2, **length))
+    assert f"warning: all rounds together train for {epochs} epochs" in capfd.readouterr().err
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("kind", ["open", "budget", "local only"])
+def test_the_epochs_stay_with_the_owner_and_are_not_told_with_a_budget(site, capfd, kind):
+    site.begin("--lora", "--one-record-per-patient")
+    task = site.task(rounds=1000, steps=2, batchSize=4)
+    if kind == "budget":
+        rows = (site.data / "train.jsonl").read_text()
+        (site.data / "train.jsonl").write_text(rows * 30)  # A budget needs a hundred people.
+        task = replace(task, budget=BUDGET, unit="Samples")
+    elif kind == "local only":  # Alone has as many rounds as its task's number.
+        site.patch.setattr(context, "runs_local_only", lambda: True)
+        task = replace(task, round=20)
+    site.run(task)
+    files = [*site.exchange.root.rglob("*"), *site.federation.scratch.rglob("*")]
+    telling = {file.name for file in files if file.is_file() and b" epochs" in file.read_bytes()}
+    assert telling == ({"data.log"} if kind == "open" else set())
+    assert (" epochs" in "".join(capfd.readouterr())) == (kind == "open")
+    assert set(site.exchange.receipt(task).metrics) <= {"loss"}
 
 
 def test_a_training_that_began_earlier_keeps_reshuffling_and_says_so(site, capfd):

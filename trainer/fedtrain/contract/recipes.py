@@ -1,5 +1,6 @@
 """The table of recipes, from which their schema, arguments, reference and consent text follow."""
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -11,6 +12,7 @@ __all__ = [
     "COLUMN_ROLES",
     "DOCUMENT_ROLE",
     "EVALUATE_ONLY",
+    "MOST_EPOCHS",
     "RECIPES",
     "RECIPE_FILE",
     "RECIPE_OPTIONS",
@@ -20,6 +22,7 @@ __all__ = [
     "RecipeInfo",
     "choose_answer_length",
     "count_drawn",
+    "describe_excess",
     "describe_shortfall",
     "indent_preview",
 ]
@@ -46,6 +49,9 @@ SERVING_FILE = "fedtrain-serving.json"
 UNIT_UNCONFIRMED = "PrivacyUnitUnconfirmed"
 """Reason of a task that waits for the owner, because 0.3.0 may have taken sentences for people."""
 
+MOST_EPOCHS = 4
+"""With more epochs in all rounds together, a language model is likely to recite its records."""
+
 
 def count_drawn(
     rounds: int, available: int, *, steps: int | None, epochs: float, batch_size: int
@@ -65,6 +71,17 @@ def describe_shortfall(drawn: int, available: int) -> str | None:
         return None
     share = f"{100 * drawn // available}%" if 100 * drawn >= available else "under 1%"
     return f"all rounds together train on {drawn:,} of {available:,} records ({share})"
+
+
+def describe_excess(drawn: int, available: int) -> str | None:
+    """Say how many epochs a language model trains, if they are more than `MOST_EPOCHS`."""
+    if drawn <= MOST_EPOCHS * available:
+        return None
+    epochs = math.ceil(10 * drawn / available) / 10
+    return (
+        f"all rounds together train for {epochs:,g} epochs, and with more than {MOST_EPOCHS} the "
+        "model may recite its records"
+    )
 
 
 def choose_answer_length(max_new_tokens: int | None, max_length: int | None) -> int:

@@ -16,6 +16,7 @@ from transformers.cache_utils import Cache
 from transformers.modeling_outputs import BaseModelOutput
 
 from fedtrain.recipes.sft.stop_tokens import list_stops
+from fedtrain.recipes.training.batch_progress import count_batch
 from fedtrain.recipes.training.batches import find_best_cut
 from fedtrain.recipes.training.loading import limit_length
 from fedtrain.recipes.training.memory import count_free_bytes
@@ -61,6 +62,7 @@ class Generator:
         batches = self._plan_batches(prompts, min(tokens, self._count_cacheable()), size)
         while self._is_any_rank_busy(batch := next(batches, [])):
             answers.update(zip(batch, self._decode([prompts[at] for at in batch]), strict=True))
+            count_batch(len(batch))
         return [answers[at] for at in range(len(prompts))]
 
     def _plan_batches(

@@ -53,6 +53,7 @@ class AnswerScorer(Scorer):
     def __init__(self, recipe: ScoredModel) -> None:
         super().__init__(recipe)
         self._limit = recipe.settings.max_new_tokens
+        self.passes = 1 if self._limit is None else 2
         self._samples: list[Sample] = []  # the first few answers, for the owner of the data
         self._warnings: list[str] = []
 

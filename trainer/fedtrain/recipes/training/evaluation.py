@@ -8,11 +8,11 @@ from typing import Any
 import torch
 
 from fedtrain.common.silence import discard_output
+from fedtrain.recipes.training.batch_progress import report_batches
 from fedtrain.recipes.training.batches import Record, Records
 from fedtrain.recipes.training.private_data import FailedPasses
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.scorer import Totals
-from fedtrain.supervisor.progress import tracker
 
 SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
@@ -57,10 +57,10 @@ def _summarize(
     recipe.model.eval()
     mine = range(ranks.rank, len(records), ranks.world)
     totals = Totals()
-    tracker.report(0, len(records))
+    together, weight = SORTED_TOGETHER * ranks.world, ranks.world / recipe.scorer.passes
     # All ranks make as many turns as the one with the most records.
     for start in range(0, math.ceil(len(records) / ranks.world), SORTED_TOGETHER):
-        totals += count([records[at] for at in mine[start : start + SORTED_TOGETHER]])
-        tracker.report(min(len(records), (start + SORTED_TOGETHER) * ranks.world), len(records))
+        with report_batches(start * ranks.world, together, len(records), weight=weight):
+            totals += count([records[at] for at in mine[start : start + SORTED_TOGETHER]])
     totals = sum(ranks.gather(totals), Totals())
     return recipe.scorer.summarize(totals, len(records)) | {"samples": len(records)}

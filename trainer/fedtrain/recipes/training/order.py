@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass
 
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic, locks
-from fedtrain.contract import describe_shortfall
+from fedtrain.contract import describe_excess, describe_shortfall
 from fedtrain.distributed.collective import Ranks
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
@@ -55,12 +55,14 @@ class Order:
     def find_warning(
         self, rnd: Round, settings: Settings, available: int, context: TaskContext
     ) -> str | None:
-        """Say if the training will not learn from all of the `available` records."""
+        """Say if the training will miss some of the `available` records, or overtrain on them."""
         if context.is_private or rnd.final or settings.seconds is not None:
             return None
         drawn = settings.find_position(settings.rounds, available)
         if shortfall := describe_shortfall(drawn, available):
             return f"{shortfall}; to learn from all, raise spec.rounds, recipe.steps or epochs"
+        if settings.info.generates and (excess := describe_excess(drawn, available)):
+            return f"{excess}; lower spec.rounds, or set a fraction of recipe.epochs and no steps"
         return None
 
 

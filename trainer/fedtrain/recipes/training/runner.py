@@ -20,6 +20,7 @@ from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.attention import RecordAttention
 from fedtrain.recipes.training.attention_check import choose_attention
+from fedtrain.recipes.training.batch_progress import count_batch
 from fedtrain.recipes.training.batches import Batch, Record, Records, order_rows
 from fedtrain.recipes.training.lora import skip_input_casts
 from fedtrain.recipes.training.memory import (
@@ -148,6 +149,7 @@ class ModelRunner:
         for part in parts:
             with self.autocast():
                 outputs += score(self.move(part))
+            count_batch(len(records) / len(parts))  # They have about equally many tokens.
         by_record = [split_record(record) for record in records]
         order = order_rows([row for rows in by_record for row in rows], objective.rows_together)
         # The outputs of fillers come last, and have no row.

@@ -74,6 +74,8 @@ class Check(Protocol):
 class Scorer(ABC):
     columns: Sequence[str] = ("prediction",)
     """The columns that `fedtrain predict` adds, besides the reason."""
+    passes = 1
+    """In how many batches `count_records` has each record."""
 
     def __init__(self, recipe: LoadedModel[Any]) -> None:
         self.recipe = recipe

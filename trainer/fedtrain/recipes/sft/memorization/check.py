@@ -38,6 +38,7 @@ from fedtrain.recipes.sft.memorization import sample, statistics
 from fedtrain.recipes.sft.memorization.passages import describe_passages
 from fedtrain.recipes.sft.memorization.statistics import Comparison, Floats, RowScores
 from fedtrain.recipes.sft.objective import NextTokenObjective
+from fedtrain.recipes.training.batch_progress import report_batches
 from fedtrain.recipes.training.batches import Batch
 from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
 from fedtrain.recipes.training.order import Slice
@@ -184,10 +185,10 @@ class MemorizationCheck:
         runner.fit_evaluation(self._settings)
         together = SORTED_TOGETHER * ranks.world
         for start in range(0, len(indexes), together):
-            tracker.report(start, len(indexes))
             mine = indexes[start : start + together][ranks.rank :: ranks.world]
             records = [split.records[index] for index in mine]
-            outputs = runner.predict(records, self._score_batch)
+            with report_batches(start, together, len(indexes), weight=ranks.world):
+                outputs = runner.predict(records, self._score_batch)
             for index, record, own in zip(mine, records, outputs, strict=True):
                 scores[index] = list(map(_place_scores, split_record(record), own))
         model.train(was_training)
