@@ -19,6 +19,7 @@ from fedoperator.rounds.jobs import building
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
 from fedtrain.cards import model_card
+from fedtrain.common import limits
 from fedtrain.errors import ContractError
 from fedtrain.files import hub_download
 from fedtrain.identity.credentials import ParticipantIdentity
@@ -224,20 +225,16 @@ def test_prompts_and_json_answers_make_a_short_generating_training(init):
     assert {one["a"] for *_, one in read_records()} == {f'{{"n":{n}}}' for n in range(9)}
 
 
-def test_a_private_generating_training_has_no_settings_for_local_steps(init):
-    flags = (
-        "--prompt",
-        "Message",
-        "--completion",
-        "Queue",
-        "--epsilon",
-        "8",
-        "--one-record-per-person",
-    )
-    init(write_table(tickets()), *flags)
-    spec = read_spec()
-    del spec["evaluation"]["baselines"]  # which would allow them
-    assert TrainingSpec.model_validate(spec).shares_noise
+@pytest.mark.parametrize(
+    ("flags", "expected"), [((), (0.001, 0.4)), (("--no-alone",), (None, None))]
+)
+def test_with_shared_noise_only_alone_gets_a_rate_and_four_epochs(init, flags, expected):
+    columns = ("--prompt=Message", "--completion=Queue", "--one-record-per-person")
+    printed = init(write_table(tickets()), *columns, "--epsilon=8", *flags)
+    spec = TrainingSpec.model_validate(read_spec())
+    assert spec.shares_noise
+    assert (spec.recipe.learning_rate, spec.recipe.epochs) == expected
+    assert "is off, because it does not work with a privacy budget" in printed
 
 
 def test_conversations_need_no_flag_and_keep_their_turns(init):
@@ -487,7 +484,7 @@ def test_the_longest_record_decides_the_length_even_if_the_sample_misses_it(init
 
 def test_offline_the_windows_are_estimated(init):
     printed = init(write_lines({"text": f"{n} " + "word " * 20_000} for n in range(60)))
-    assert "warning: all rounds together train on 960 of 1,584 records" in printed
+    assert "warning: all rounds together train on 957 of 1,584 records" in printed
 
 
 def test_conversations_that_open_alike_are_dealt_out(init):
@@ -501,9 +498,106 @@ def test_a_single_text_cannot_be_split(init):
     assert "book.txt is a single text" in init("book.txt", code=1)
 
 
-def test_a_folder_is_called_a_folder(init):
+def write_wards(counts, pattern="wards/{}.csv", encoding="utf-8"):
+    """A file for each ward, whose answers are its name."""
+    for ward, count in counts.items():
+        Path(pattern.format(ward)).parent.mkdir(exist_ok=True)
+        rows = [[f"What is the case {n} of {ward}?", ward] for n in range(count)]
+        write_table(rows, pattern.format(ward), ["prompt", "completion"], encoding)
+    return [pattern.format(ward) for ward in counts]
+
+
+@pytest.mark.parametrize("pattern", ["wards/{}.csv", "{}/notes.csv"])
+def test_each_file_becomes_a_participant(init, pattern):
+    files = write_wards({"north": 10}, pattern) + write_wards({"心内科": 40}, pattern, "gb18030")
+    assert "site-2 for 心内科" in init(*files)
+    found = Counter((name, one["completion"]) for name, _, one in read_records())
+    assert found == {("north", "north"): 10, ("site-2", "心内科"): 40}
+
+
+def test_a_folder_stands_for_its_tables_and_names_what_it_skips(init):
+    write_wards({"north": 10, "dev": 10, "test": 4})
+    Path("wards/README.md").write_text("Notes")
+    printed = init("wards", "--test=wards/test.csv")
+    assert [one["name"] for one in read_spec()["participants"]] == ["dev", "north"]
+    assert "No records are read from README.md" in printed
+    assert "warning: wards/dev.csv is trained on" in printed
+
+
+def test_the_labels_come_from_all_files(init):
+    init(write_table(tickets()), write_table(tickets(queues=["loans"]), "b.csv"), *COLUMNS)
+    assert read_spec()["recipe"]["labels"] == ["cards", "fees", "loans"]
+
+
+@pytest.mark.parametrize(
+    ("more", "cause"),
+    [
+        (["docs"], "docs is a folder with no table"),
+        (["--test=docs"], "docs is a folder"),
+        (["wards/north.csv"], "given 2 times"),
+        (["one.csv"], "one.csv has no usable record to test on"),
+        (["tickets.csv"], "found 'Message'"),
+        (["--participants=1", "--epsilon=3", "--one-record-per-person"], "needs 3"),
+    ],
+)
+def test_files_that_make_no_study_are_refused(init, more, cause):
+    write_wards({"north": 10, "south": 10})
+    write_wards({"one": 1}, "{}.csv")
+    write_table(tickets())
     Path("docs").mkdir()
-    assert "docs is a folder" in init("docs", code=1)
+    assert cause in " ".join(init("wards", *more, code=1).split())
+
+
+def test_the_pooled_baseline_has_the_federations_test_records(init):
+    write_wards({"north": 13, "south": 41})
+    init("wards", "--out=apart")
+    init("wards", "--participants=1")
+    apart = "".join(path.read_text() for path in sorted(Path().glob("apart/data/*/test.jsonl")))
+    assert Path("data/site-1/test.jsonl").read_text() == apart
+    assert len(read_records()) == 54
+    assert read_spec()["evaluation"]["baselines"] == ["Initial"]
+
+
+@pytest.mark.parametrize("flags", [(), ("--rounds=30",)])
+@pytest.mark.parametrize(("large", "check"), [(12, "is off"), (1500, "test records: small.")])
+def test_nobody_overtrains_and_the_check_is_explained(init, flags, large, check):
+    printed = init(*write_wards({"small": 10, "large": large}), *flags)
+    spec = read_spec()
+    assert "steps" not in spec["recipe"]
+    assert spec["rounds"] * spec["recipe"]["epochs"] <= 4
+    assert check in printed
+    assert ("memorization" in spec["evaluation"]) == (large == 1500)
+
+
+def test_steps_that_overtrain_a_participant_get_a_warning(init):
+    printed = init(*write_wards({"small": 20, "large": 200}), "--steps=10")
+    assert "warning: small: all rounds together train for 20 epochs" in printed
+    assert "warning: large" not in printed
+
+
+@pytest.mark.parametrize(
+    ("flags", "gib", "pods", "jobs"),
+    [
+        (COLUMNS, 16, "Resident", ""),
+        (COLUMNS, 8, "PerRound", " --jobs 5"),
+        (("--prompt=Message", "--completion=Queue", "--model=model"), 16, "PerRound", " --jobs 1"),
+    ],
+)
+def test_workers_are_resident_if_the_memory_holds_all(init, monkeypatch, flags, gib, pods, jobs):
+    monkeypatch.setattr(limits, "read_memory_limit", lambda: gib * 2**30)
+    monkeypatch.setattr(limits, "count_cpus", lambda: 8)
+    sizes = {"num_hidden_layers": 24, "intermediate_size": 8192, "num_attention_heads": 32}
+    save_model(vocab_size=49152, **sizes)
+    printed = init(write_table(tickets()), *flags, "--participants=10")
+    assert read_spec()["pods"] == pods
+    assert f"(pods: {pods})" in printed
+    assert f"--out out{jobs}\n" in printed
+
+
+def test_a_model_that_needs_custom_code_is_refused(init):
+    code = {"auto_map": {"AutoConfig": "own.Config"}}
+    assert "needs custom code" in init(tasks(), save_model(model_type="own", **code), code=1)
+    init(tasks(), save_model(**code))  # Transformers has its own code for this one.
 
 
 @pytest.mark.thorough

@@ -26,7 +26,7 @@ def test_a_head_takes_as_many_steps_on_a_small_table_and_reads_all_of_a_large_on
 def test_a_slow_recipe_repeats_a_small_table_and_stops_early_on_a_large_one(recipe, epochs):
     assert count_seen(recipe, [10, 10]) > 10 * epochs
     assert count_seen(recipe, [400, 200]) == 400 * epochs
-    assert count_seen(recipe, [10**4] * 2) == count_seen(recipe, [10**6] * 2) < 10**4
+    assert count_seen(recipe, [10**4] * 2) == round(count_seen(recipe, [10**6] * 2)) < 10**4
 
 
 @pytest.mark.parametrize("rounds", [3, 4, 5, 8, 12, 31])
@@ -35,5 +35,6 @@ def test_three_checked_models_remain(rounds):
     every, kept = chosen["evaluation"]["every"], range(1, rounds + 1)[-chosen["keep"]["last"] :]
     assert len([number for number in kept if number % every == 0 or number == rounds]) == 3
     assert chosen["evaluation"]["memorization"]["records"] >= 20
-    assert choose_check("SFT", [19, 50], rounds) == {}
+    assert choose_check("SFT", [19, 50], rounds) == chosen
+    assert choose_check("SFT", [19, 19], rounds) == {}
     assert choose_check("TextClassification", [20, 50], rounds) == {}

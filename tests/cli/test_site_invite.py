@@ -51,7 +51,7 @@ def a_project(folder, epsilon, recipe="TextClassification"):
         ("rounds", "steps", "epochs", "model", "name", "system_prompt", "no_alone")
     )
     options = argparse.Namespace(
-        file=Path("tickets.csv"), epsilon=epsilon, one_record_per_person=bool(epsilon), **flags
+        files=[Path("tickets.csv")], epsilon=epsilon, one_record_per_person=bool(epsilon), **flags
     )
     return a_manifest(folder, document.render(result, document.choose(options, result, None)))
 
@@ -109,6 +109,12 @@ def test_two_sites_get_local_noise_and_are_told_so(tmp_path, capsys, rehearsed, 
     assert spec["rounds"] == spec["evaluation"]["every"] < 60
     assert not invite(file, "west")["west"].needs_roster
     assert manifest.load_valid(str(file)).training["spec"]["privacy"] == spec["privacy"]
+
+
+def test_a_new_budget_leaves_alone_its_rate_and_gives_it_four_epochs(tmp_path):
+    invite(file := a_project(tmp_path, None, "SFT"), *SITES, URL, "--epsilon=3", "--person=mrn")
+    recipe = manifest.load(str(file)).training["spec"]["recipe"]
+    assert (recipe["learningRate"], recipe["epochs"]) == (0.001, 0.4)
 
 
 def test_a_running_study_with_shared_noise_does_not_fall_back_to_local_noise(tmp_path, capsys):

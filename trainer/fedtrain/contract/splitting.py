@@ -1,13 +1,14 @@
 """What `fedtrain init` asks of `fedtrain.recipes.splitting`, and its answer, both as JSON."""
 
 from dataclasses import dataclass, field
+from typing import Any
 
 BASE_CLAIM = "base"
 """The claim of a base model in a local folder, whose name no participant may therefore have."""
 DATA_FOLDER, KEYS_FOLDER = "data", "rehearsal-keys"
 TRAIN_FILE, TEST_FILE = "train.jsonl", "test.jsonl"
 REQUEST_FILE, RESULT_FILE = "request.json", "result.json"
-MAX_PARTICIPANTS = 50
+USUAL_PARTICIPANTS, MAX_PARTICIPANTS = 3, 50
 BYTES_PER_TOKEN = 3
 """A token has about three bytes or more in most languages."""
 WINDOW = 1024
@@ -28,15 +29,15 @@ def choose_max_length(needed: int, context: int | None, *, is_plain_text: bool) 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SplitRequest:
     """The flags of `fedtrain init`. `columns` has a name for each role, as `recipe.data.columns`,
-    and `participants` counts only without `split_by`."""
+    and `files` may name folders until the SDK has listed them."""
 
-    file: str
+    files: list[str]
     test_files: list[str]
     columns: dict[str, str]
     context: list[str]
     is_plain_text: bool
     split_by: str | None
-    participants: int
+    participants: int | None
     labels: list[str]
     max_labels: int
     multi_label: bool
@@ -44,13 +45,24 @@ class SplitRequest:
     encoding: str | None
     is_rehearsal: bool
 
+    @property
+    def splits_by_file(self) -> bool:
+        return len(self.files) > 1 and self.split_by is None and self.participants is None
+
+    @property
+    def source(self) -> str:
+        """What a message calls the files."""
+        return self.files[0] if len(self.files) == 1 else "the data"
+
 
 @dataclass(slots=True, kw_only=True)
 class SplitShare:
-    """A participant, its value in the column `split_by`, and its numbers of records."""
+    """A participant and its numbers of records. `branch` is its value in the column `split_by`, or
+    the name of its own `file`."""
 
     name: str
     branch: str | None
+    file: str | None = None
     train: int = 0
     test: int = 0
 
@@ -109,6 +121,7 @@ class Preview:
     Attributes:
         max_length: The value that was chosen for `recipe.maxLength`.
         width: The model's hidden size, if its config has one.
+        config: The content of its config.json.
         sampled: How many of the written records were read.
         records, tokens: What the recipe made of those. Each window of a text is a record.
         report: The recipe's lines on skipped and cut records, with its warnings.
@@ -117,6 +130,7 @@ class Preview:
 
     max_length: int
     width: int | None
+    config: dict[str, Any]
     sampled: int
     records: int
     tokens: int

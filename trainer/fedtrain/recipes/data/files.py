@@ -39,7 +39,7 @@ def find_files(
             path.relative_to(folder).as_posix()
             for match in matched
             if not any(
-                _is_ignored(p) for p in match.relative_to(folder).parts if p not in pure.parts
+                is_ignored(p) for p in match.relative_to(folder).parts if p not in pure.parts
             )
             for path in _walk(match)
             if not (skips_images and path.suffix.lower() in images.MEDIA)
@@ -58,7 +58,7 @@ def find_files(
     return sorted(names)
 
 
-def _is_ignored(name: str) -> bool:
+def is_ignored(name: str) -> bool:
     """Tell hidden files, Office's lock files and what systems leave in folders from data."""
     return name.startswith((".", "~$")) or name.lower() in IGNORED_NAMES
 
@@ -68,5 +68,5 @@ def _walk(path: Path) -> Iterator[Path]:
         yield path
         return
     for name in os.listdir(path):
-        if not _is_ignored(name):
+        if not is_ignored(name):
             yield from _walk(path / name)

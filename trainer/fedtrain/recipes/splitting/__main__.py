@@ -11,7 +11,7 @@ from fedtrain.common import installation
 from fedtrain.contract import splitting
 from fedtrain.recipes.data import DataOptions, formats
 from fedtrain.recipes.data.decoding import describe_recognized, recognize_encoding
-from fedtrain.recipes.splitting import discovery
+from fedtrain.recipes.splitting import discovery, sources
 from fedtrain.recipes.splitting.answer import answer_request
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.folders import Splitter
@@ -19,12 +19,13 @@ from fedtrain.recipes.splitting.folders import Splitter
 
 def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResult:
     """Write the data, and the keys of a rehearsal, to `folder`. Raises SplitError."""
-    for name in (request.file, *request.test_files):
+    notes: list[str] = []
+    request = sources.list_files(request, notes)
+    for name in (*request.files, *request.test_files):
         if problem := formats.check_format(Path(name), tuple(formats.Layout)):
             raise SplitError(f"{name}: {problem}")
         if missing := installation.describe_missing(name, *formats.list_libraries(Path(name))):
             raise SplitError(missing)
-    notes: list[str] = []
     options = DataOptions(
         files=(),
         columns=request.columns,
@@ -33,11 +34,12 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
         for_owner=True,
         encoding=request.encoding,
     )
-    for name in () if request.encoding else (request.file, *request.test_files):
+    for name in () if request.encoding else (*request.files, *request.test_files):
         if found := recognize_encoding(Path(name)):
             notes.append(describe_recognized(Path(name), found))
     reader = discovery.find_labels(discovery.choose_reader(request, options), request)
-    reader = discovery.find_images(reader, Path(request.file), notes)
+    for name in request.files:
+        reader = discovery.find_images(reader, Path(name), notes)
     if reader.own.image_roles and request.is_rehearsal:
         raise SplitError("--epsilon does not work with images; remove it")
     result = Splitter(request, reader, folder / splitting.DATA_FOLDER).split(notes)

@@ -22,7 +22,8 @@ def answer_request(folder: Path, work: Callable[[dict[str, Any]], Any]) -> int:
     except (SplitError, FedtrainError) as error:
         answer = {"error": str(error)}
     except OSError as error:
-        answer = {"error": f"{error.filename or request.get('file', folder)}: {error.strerror}"}
+        where = error.filename or ", ".join(request.get("files", ())) or folder
+        answer = {"error": f"{where}: {error.strerror}"}
     except KeyboardInterrupt:
         return 130
     (folder / splitting.RESULT_FILE).write_text(json.dumps(answer), encoding="utf-8")

@@ -55,6 +55,10 @@ class Dealer:
         self._turns: dict[tuple[int, bool], Iterator[int]] = {}
         self._test_turns: dict[int, Iterator[int]] = {}
 
+    def restart_test_turns(self) -> None:
+        """Choose the test records of the next file as if it had a participant of its own."""
+        self._test_turns.clear()
+
     def place(
         self, group: str, branch: int | None, participants: int, *, is_test: bool
     ) -> tuple[int, bool]:

@@ -53,8 +53,8 @@ def open_generator(options: DataOptions, *, plain_text: bool = False) -> Content
 
 
 def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
-    """The reader that the flags ask for, or else the first that fits the file."""
-    roles, path = set(options.columns) - {"patient"}, Path(request.file)
+    """The reader that the flags ask for, or else the first that fits the first file."""
+    roles, path = set(options.columns) - {"patient"}, Path(request.files[0])
     if "images" in roles:
         return _open_image_reader(options)
     if request.is_plain_text:
@@ -175,7 +175,7 @@ def find_labels(reader: ContentReader, request: SplitRequest) -> ContentReader:
     while True:
         start = reader.with_labels(request.labels, multi_label=multi_label)
         search = _LabelSearch(start, 0 if request.labels else request.max_labels)
-        paths = map(Path, (request.file, *request.test_files))
+        paths = map(Path, (*request.files, *request.test_files))
         records = (record for path in paths for record in start.list_records(path, []))
         if search.scan(records, expects_one=is_classifier and not multi_label):
             labels = request.labels or sorted(search.reader.labels, key=normalize_label)

@@ -19,6 +19,7 @@ from fedtrain.contract.splitting import (
     MAX_PARTICIPANTS,
     TEST_FILE,
     TRAIN_FILE,
+    USUAL_PARTICIPANTS,
     WINDOW,
     SplitRequest,
     SplitResult,
@@ -38,6 +39,7 @@ from fedtrain.recipes.splitting.dealing import TEST_EVERY, Dealer, name_particip
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.language import LanguageCount
 from fedtrain.recipes.splitting.readers import ContentReader
+from fedtrain.recipes.splitting.sources import name_files
 
 MAX_NOTES = 10
 
@@ -72,7 +74,7 @@ class Splitter:
         context = zip(reader.columns.context_roles, reader.options.context, strict=True)
         self._names = self._columns | dict(context)
         self._report = ColumnReport(reader.columns, reader.own.advise, for_owner=True)
-        self._remarks, self._record_bytes = Counts(request.file, 1), 0
+        self._remarks, self._record_bytes = Counts(request.source, 1), 0
         self._windows = 0
         self._image_groups: dict[str, str] = {}  # by the digest of an image
         self._image_sides = SharedImages[bool]()
@@ -80,20 +82,21 @@ class Splitter:
     def split(self, notes: list[str]) -> SplitResult:
         """Write all folders, and add to `notes` what the owner should know. Raises SplitError."""
         request = self._request
-        if self._reader.is_plain_text and self._is_single_text():
-            raise SplitError(
-                f"{request.file} is a single text, even if it has a document in each line; save "
-                "each document as a row of a table with the column text, or as a line of JSON"
-            )
+        for name in request.files:
+            self._refuse_single_text(Path(name))
         with self._stack:
-            for _ in range(0 if request.split_by else request.participants):
-                self._add_folder(None)
+            self._add_known_folders()
             self._check_documents(notes)
-            for number, name in enumerate((request.file, *request.test_files)):
-                self._deal_file(Path(name), notes, is_test=number > 0)
+            for number, name in enumerate(request.files):
+                if request.participants == 1:  # Pooled files keep the federation's test records.
+                    self._dealer.restart_test_turns()
+                owner = number if request.splits_by_file else None
+                self._deal_file(Path(name), owner, notes, is_test=False)
+            for name in request.test_files:
+                self._deal_file(Path(name), None, notes, is_test=True)
         notes += self._describe_records()
         kept = [folder for folder in self._folders if self._keep_folder(folder, notes)]
-        if len(kept) < (3 if request.is_rehearsal else 2):
+        if len(kept) < self._count_needed():
             raise SplitError("\n".join([*notes, self._explain_too_few(len(kept))]))
         counts = sum((folder.labels for folder in kept), Counter[str]())
         for folder in kept:
@@ -116,11 +119,27 @@ class Splitter:
             notes=list(dict.fromkeys(notes)),
         )
 
-    def _is_single_text(self) -> bool:
-        first = next(self._reader.list_records(Path(self._request.file), []), None)
-        return first is not None and first.location.number is None
+    def _refuse_single_text(self, path: Path) -> None:
+        if not self._reader.is_plain_text:
+            return
+        first = next(self._reader.list_records(path, []), None)
+        if first is not None and first.location.number is None:
+            raise SplitError(
+                f"{path} is a single text, even if it has a document in each line; save "
+                "each document as a row of a table with the column text, or as a line of JSON"
+            )
 
-    def _add_folder(self, branch: str | None) -> int:
+    def _add_known_folders(self) -> None:
+        """Those of --split-by are added only when their first records are read."""
+        request = self._request
+        if request.splits_by_file:
+            for file, title in zip(request.files, name_files(request.files), strict=True):
+                self._add_folder(title, file)
+        elif not request.split_by:
+            for _ in range(request.participants or USUAL_PARTICIPANTS):
+                self._add_folder(None)
+
+    def _add_folder(self, branch: str | None, source: str | None = None) -> int:
         name = name_participant(branch or "", [folder.share.name for folder in self._folders])
         (self._root / name).mkdir(parents=True)
         files: dict[bool, TextIO] = {
@@ -129,7 +148,7 @@ class Splitter:
             )
             for is_test, file in ((False, TRAIN_FILE), (True, TEST_FILE))
         }
-        self._folders.append(_Folder(SplitShare(name=name, branch=branch), files))
+        self._folders.append(_Folder(SplitShare(name=name, branch=branch, file=source), files))
         return len(self._folders) - 1
 
     def _check_documents(self, notes: list[str]) -> None:
@@ -137,24 +156,28 @@ class Splitter:
         request = self._request
         if not self._reader.info.has_tags or request.one_record_each:
             return
-        records = self._reader.list_records(Path(request.file), [])
+        paths = map(Path, request.files)
+        records = (record for path in paths for record in self._reader.list_records(path, []))
         groups = itertools.groupby(record.document for record in records if record.document)
-        enough = TEST_EVERY * request.participants
+        enough = TEST_EVERY * (len(self._folders) or USUAL_PARTICIPANTS)
         if 0 < (count := sum(1 for _ in itertools.islice(groups, enough))) < enough:
             self._keeps_documents = False
             notes.append(f"There are too few documents ({count}) to keep their sentences together.")
 
-    def _deal_file(self, path: Path, notes: list[str], *, is_test: bool) -> None:
+    def _deal_file(self, path: Path, owner: int | None, notes: list[str], *, is_test: bool) -> None:
+        """`owner` is the participant that gets the whole file, if one does."""
         own: list[str] = []
         records = self._reader.list_records(path, own)
         split_by = normalize_name(self._request.split_by or "")
-        for record, branch in self._pair_with_branches(records, path, notes, is_test=is_test):
+        for record, twin in self._pair_with_branches(records, path, notes, is_test=is_test):
             others = [name for name in record.names if normalize_name(name) != split_by]
             self._report.add(replace(record, names=others))
             try:
                 if isinstance(content := self._reader.try_read(record), UnusableRecord):
                     raise content
-                self._deal(record, content, branch, is_test=is_test)
+                person = self._read_person(record)
+                branch = owner if twin is None else self._find_branch(twin)
+                self._deal(record, content, person, branch, is_test=is_test)
             except UnusableRecord as problem:
                 cause = explain_to_owner(problem)
                 if isinstance(problem, UnknownLabel):
@@ -186,10 +209,14 @@ class Splitter:
         return _zip_records(records, twins, column)
 
     def _deal(
-        self, record: Record, content: Content, twin: Record | None, *, is_test: bool
+        self,
+        record: Record,
+        content: Content,
+        person: str | None,
+        branch: int | None,
+        *,
+        is_test: bool,
     ) -> None:
-        person = self._read_person(record)
-        branch = None if twin is None else self._find_branch(twin)
         if not self._folders:
             raise UnusableRecord("no participant has training records")
         images = list(content.images.values())
@@ -293,6 +320,9 @@ class Splitter:
         share = folder.share
         if share.train and share.test:
             return True
+        if share.file is not None:
+            lack = f"{share.file} has no usable record to {'test' if share.train else 'train'} on"
+            raise SplitError("\n".join([*notes, f"{lack}; add records, or leave the file out"]))
         shutil.rmtree(self._root / share.name)
         if count := share.train + share.test:
             who = share.name if share.branch is None else repr(share.branch[:40])
@@ -302,14 +332,23 @@ class Splitter:
             )
         return False
 
+    def _count_needed(self) -> int:
+        if self._request.is_rehearsal:
+            return 3
+        return 1 if self._request.participants == 1 else 2
+
     def _explain_too_few(self, count: int) -> str:
         if not any(folder.share.train for folder in self._folders):
-            return f"{self._request.file} has no usable record"
-        needed = "shared noise needs 3" if self._request.is_rehearsal else "a training needs 2"
-        remedy = "check --split-by" if self._request.split_by else "add records"
+            return f"{self._request.source} has no usable record"
+        who = "shared noise" if self._request.is_rehearsal else "a training"
+        remedy = "check the columns, or add records"
+        if self._request.split_by:
+            remedy = "check the columns, or check --split-by"
+        elif count == len(self._folders):
+            remedy = "name more files, or raise --participants"
         return (
             f"only {_count(count, 'participant')} would have records for training and for testing, "
-            f"but {needed}; check the columns, or {remedy}"
+            f"but {who} needs {self._count_needed()}; {remedy}"
         )
 
     def _read_back(self, folder: _Folder) -> None:

@@ -96,6 +96,7 @@ def preview(request: splitting.PreviewRequest, folder: Path) -> splitting.Previe
         return splitting.Preview(
             max_length=limit,
             width=getattr(text_config, "hidden_size", None),
+            config=json.loads((files / "config.json").read_bytes()),
             sampled=sampled,
             records=len(records),
             tokens=sum(_count_tokens(records[at], is_separate) for at in range(len(records))),
@@ -122,6 +123,11 @@ def _load(model: str, temporary: Path) -> tuple[Path, Any, Any, list[int]]:
         if (files / "generation_config.json").exists():
             listed = GenerationConfig.from_pretrained(files).eos_token_id
     except (hub_download.FetchError, OSError, ValueError) as error:
+        if "trust_remote_code" in str(error):  # Transformers has no exception class for this.
+            raise SplitError(
+                f"{model} needs custom code, which a recipe never runs; choose a --model that "
+                "Transformers itself supports, or write a training script"
+            ) from error
         raise _Unavailable(str(error).partition("\n")[0]) from error
     stops = [listed] if isinstance(listed, int) else listed or []
     added = set(tokenizer.get_added_vocab().values())

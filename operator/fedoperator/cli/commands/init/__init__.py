@@ -1,4 +1,4 @@
-"""`fedtrain init FILE`: turn one file into a manifest and the folders of several participants."""
+"""`fedtrain init FILE...`: turn files into a manifest and the folders of its participants."""
 
 import argparse
 import math
@@ -7,15 +7,18 @@ from pathlib import Path
 
 from fedoperator.cli import parsing
 from fedtrain.contract import normalize_encoding
-from fedtrain.contract.splitting import MAX_PARTICIPANTS
+from fedtrain.contract.splitting import MAX_PARTICIPANTS, USUAL_PARTICIPANTS
 
 DESCRIPTION = """\
-Split one file among several participants, and write a federation.yaml that trains on it, to find
-out whether federating is worth it:
+Split one file among several participants, or take one file for each, and write a federation.yaml
+that trains on them, to find out whether federating is worth it:
 
   fedtrain init tickets.csv --text Message --label Queue --split-by branch
   fedtrain run federation.yaml --out out
   fedtrain predict out new.csv > routed.csv
+
+Several files, or a folder of them, need the same columns. Each becomes a participant, unless you
+add --split-by or --participants. With --participants 1, you get the pooled baseline.
 
 The columns choose the recipe: --text and --label classify, --prompt and --completion generate
 text, and --text and --spans find entities. A CoNLL file needs no flag, and neither do columns with
@@ -28,7 +31,7 @@ For a language model, it fetches the tokenizer and the config, and shows a recor
 see it. By default, a large file gets a brief trial on a part of its records; --epochs uses all."""
 
 EPILOG = f"""\
-A person's records stay on one side of the test split, and without --split-by at one participant.
+A person's records stay on one side of the test split, and if dealt out, at one participant.
 So do a CoNLL document and, if there are no people, the copies of a text or image. A person with
 records at two branches keeps them at both. Records that cannot be used are left out and counted.
 
@@ -51,12 +54,12 @@ def add_parser(commands: parsing.Commands) -> None:
     parser = parsing.add_command(
         commands,
         "init",
-        help="set up a training from one file",
+        help="set up a training from your files",
         description=DESCRIPTION,
         epilog=EPILOG,
     )
     add = parser.add_argument
-    add("file", metavar="FILE", type=Path, help="a table, JSON, or CoNLL")
+    add("files", metavar="FILE", type=Path, nargs="+", help="a table, JSON, CoNLL, or a folder")
     for role, text in COLUMNS.items():
         add(f"--{role}", metavar="COLUMN", help=text)
     add(
@@ -84,8 +87,8 @@ def add_parser(commands: parsing.Commands) -> None:
         "--participants",
         metavar="N",
         type=_parse_participants,
-        default=3,
-        help="deal the records out to N participants (default: %(default)s)",
+        help="deal the records out to N participants (default: one for each of several files, or "
+        f"else {USUAL_PARTICIPANTS})",
     )
     add(
         "--test",
@@ -143,7 +146,11 @@ def add_parser(commands: parsing.Commands) -> None:
         help="leave out the baseline Alone, which takes as long as the training itself",
     )
     add("--encoding", type=_parse_encoding, help="such as gb18030 (default: recognized)")
-    add("--name", type=parsing.parse_name, help="the training's name (default: that of FILE)")
+    add(
+        "--name",
+        type=parsing.parse_name,
+        help="the training's name (default: that of FILE, or of the folder of several)",
+    )
     add(
         "--out",
         metavar="DIR",
@@ -162,8 +169,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _parse_participants(text: str) -> int:
-    if not re.fullmatch("[0-9]{1,3}", text) or not 2 <= int(text) <= MAX_PARTICIPANTS:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number from 2 to {MAX_PARTICIPANTS}")
+    if not re.fullmatch("[0-9]{1,3}", text) or not 1 <= int(text) <= MAX_PARTICIPANTS:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number from 1 to {MAX_PARTICIPANTS}")
     return int(text)
 
 

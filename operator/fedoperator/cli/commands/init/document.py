@@ -5,7 +5,7 @@ import json
 import os
 import re
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 from typing import Any
@@ -15,9 +15,23 @@ import yaml
 from fedoperator.api import API_VERSION
 from fedoperator.api.base import NAME_LIMIT
 from fedoperator.api.training import KIND
-from fedoperator.cli.commands.init.tuning import choose_check, choose_lora_rate, choose_tuning
+from fedoperator.cli.commands.init.memory import (
+    ASSUMED_SIZE,
+    Memory,
+    ModelSize,
+    estimate_worker,
+    read_size,
+)
+from fedoperator.cli.commands.init.tuning import (
+    choose_alone_epochs,
+    choose_check,
+    choose_lora_rate,
+    choose_tuning,
+    limit_epochs,
+)
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
+from fedtrain.common import limits
 from fedtrain.contract import RECIPES, splitting
 from fedtrain.contract.splitting import BYTES_PER_TOKEN, Preview, SplitResult
 
@@ -28,12 +42,16 @@ ENCODERS = {
 GENERATORS = {True: "HuggingFaceTB/SmolLM2-135M-Instruct", False: "Qwen/Qwen2.5-0.5B-Instruct"}
 """The base models, by whether the data is English."""
 VISION_MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
-_WIDTHS = {GENERATORS[True]: 576, GENERATORS[False]: 896, VISION_MODEL: 576}
-"""Their hidden sizes, for when their configs cannot be fetched."""
+_SIZES = {
+    ENCODERS[True]: ModelSize(23_000_000, 384),
+    ENCODERS[False]: ModelSize(118_000_000, 384),
+    GENERATORS[True]: ModelSize(135_000_000, 576),
+    GENERATORS[False]: ModelSize(494_000_000, 896),
+    VISION_MODEL: ModelSize(256_000_000, 576),
+}
+"""Their sizes, which are thus known without their configs."""
 _IMAGE_TOKENS = 1024
 """Room for a few images, if the processor cannot be asked."""
-MOST_RESIDENT = 8
-"""More participants take turns, because each resident one keeps about a gigabyte of memory."""
 
 _COMMENTS = {
     "metadata.annotations": "where `fedtrain run` finds the data",
@@ -50,7 +68,7 @@ _COMMENTS = {
     "spec.adapters": "LoRA; leave out to train all weights",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
     "spec.privacy.keyHolders": "both must help to open a round's sum",
-    "spec.quorum": "every round needs every participant",
+    "spec.quorum": "updates that a round needs; raise it with new members",
     "spec.exchange": "only a cluster needs this",
 }
 _BLOCKS = {"metadata", "spec", "spec.model", "spec.recipe", "spec.recipe.data", "spec.privacy"}
@@ -66,6 +84,8 @@ class Choices:
     """What the flags and the data decide. `model_folder` is set if `model` is a local folder."""
 
     name: str
+    title: str
+    """What `name` was made of."""
     model: str
     model_folder: Path | None
     is_model_given: bool
@@ -73,6 +93,7 @@ class Choices:
     one_record_each: bool
     has_alone: bool
     tuning: dict[str, Any]
+    memory: Memory
 
 
 def choose_model(options: argparse.Namespace, result: SplitResult) -> str:
@@ -93,10 +114,58 @@ def count_records(result: SplitResult, preview: Preview | None) -> list[int]:
     if not result.is_plain_text:
         return written
     each = preview.records / preview.sampled if preview else result.windows / sum(written)
-    return [round(count * each) for count in written]
+    return [max(1, round(count * each)) for count in written]
 
 
 def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | None) -> Choices:
+    title = options.name or _find_title(options.files)
+    stem = "-".join(re.findall("[a-z][a-z0-9]*", title.lower()))
+    model, tuning = choose_model(options, result), _tune(options, result, preview)
+    is_folder = options.model is not None and os.path.isdir(options.model)
+    size = _SIZES.get(model) or read_size(_read_config(model, preview), RECIPES[result.recipe])
+    return Choices(
+        name=options.name or stem[:NAME_LIMIT].rstrip("-") or "training",
+        title=title,
+        model=model,
+        model_folder=Path(options.model).resolve() if is_folder else None,
+        is_model_given=bool(options.model),
+        epsilon=options.epsilon,
+        one_record_each=options.one_record_per_person,
+        has_alone=_has_alone(options, result),
+        tuning=tuning,
+        memory=Memory(
+            workers=len(result.shares),
+            each=estimate_worker(size or ASSUMED_SIZE, tuning),
+            machine=limits.read_memory_limit(),
+            is_size_known=size is not None,
+        ),
+    )
+
+
+def _has_alone(options: argparse.Namespace, result: SplitResult) -> bool:
+    """A single participant's baseline would only repeat its training."""
+    return not options.no_alone and len(result.shares) > 1
+
+
+def _find_title(files: Sequence[Path]) -> str:
+    """The name of the only file or folder, or of the folder that has all files."""
+    return _strip_extensions(Path(os.path.commonpath(list(map(os.path.abspath, files)))).name)
+
+
+def _read_config(model: str, preview: Preview | None) -> Mapping[str, Any]:
+    """The model's config.json, or {} if it is neither fetched nor readable in a local folder."""
+    if preview:
+        return preview.config
+    try:
+        return dict(json.loads(Path(model, "config.json").read_bytes()))
+    except (OSError, ValueError, TypeError):
+        return {}  # The summary then says that the model's size is unknown.
+
+
+def _tune(
+    options: argparse.Namespace, result: SplitResult, preview: Preview | None
+) -> dict[str, Any]:
+    generates = RECIPES[result.recipe].generates
     records = count_records(result, preview)
     tuning = choose_tuning(result.recipe, records, len(result.labels), options.epsilon)
     if options.rounds:
@@ -107,23 +176,16 @@ def choose(options: argparse.Namespace, result: SplitResult, preview: Preview | 
             length = {"epochs": options.epochs / tuning["rounds"]}
         kept = {k: v for k, v in tuning.get("recipe", {}).items() if k not in ("epochs", "steps")}
         tuning = tuning | {"recipe": length | kept}
+    elif generates and options.epsilon is None:
+        tuning["recipe"]["epochs"] = limit_epochs(tuning["recipe"]["epochs"], tuning["rounds"])
+    elif generates and _has_alone(options, result):
+        tuning["recipe"]["epochs"] = choose_alone_epochs(tuning["rounds"])
     if options.epsilon is None:
         tests = [share.test for share in result.shares]
         tuning = _merge(tuning, choose_check(result.recipe, tests, tuning["rounds"]))
-    if RECIPES[result.recipe].generates:
+    if generates:
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
-    stem = "-".join(re.findall("[a-z][a-z0-9]*", _strip_extensions(options.file.name).lower()))
-    is_folder = options.model is not None and os.path.isdir(options.model)
-    return Choices(
-        name=options.name or stem[:NAME_LIMIT].rstrip("-") or "training",
-        model=choose_model(options, result),
-        model_folder=Path(options.model).resolve() if is_folder else None,
-        is_model_given=bool(options.model),
-        epsilon=options.epsilon,
-        one_record_each=options.one_record_per_person,
-        has_alone=not options.no_alone,
-        tuning=tuning,
-    )
+    return tuning
 
 
 def _fit_to_model(
@@ -138,9 +200,11 @@ def _fit_to_model(
         needed = given // BYTES_PER_TOKEN + (answer_tokens or 0) + 64  # and the template's own
         needed += _IMAGE_TOKENS * result.has_images
         max_length = splitting.choose_max_length(needed, None, is_plain_text=result.is_plain_text)
-        width = _WIDTHS.get(choose_model(options, result))
+        size = _SIZES.get(choose_model(options, result))
+        width = size.width if size else None
     recipe: dict[str, Any] = {"maxLength": max_length}
-    if options.epsilon is None:  # With shared noise, the aggregator takes the steps.
+    # With shared noise, the aggregator takes all steps but those of Alone.
+    if options.epsilon is None or _has_alone(options, result):
         recipe["learningRate"] = choose_lora_rate(result.recipe, width)
     if answer_tokens:
         recipe |= {"shortenPrompts": True, "maxNewTokens": answer_tokens}
@@ -168,6 +232,11 @@ def render(result: SplitResult, choices: Choices) -> str:
     }
     alone = ", and with training alone" if choices.has_alone else ""
     comments["spec.evaluation"] = f"compare with the base model{alone}"
+    if not choices.memory.has_room_for_all:
+        comments["spec.pods"] = "Resident is faster, but needs more memory"
+    if choices.epsilon is not None:
+        comments["spec.recipe.epochs"] = "in each round of the baseline Alone"
+        comments["spec.recipe.learningRate"] = "of the baseline Alone"
     lines = ["# Written by `fedtrain init`. To train: fedtrain run federation.yaml --out out"]
     return "\n".join([*lines, *_write_block(whole, "", comments)]) + "\n"
 
@@ -187,6 +256,7 @@ def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
     base = {"claimName": splitting.BASE_CLAIM} if choices.model_folder else {"hub": choices.model}
     baselines = ["Initial", "Alone"] if choices.has_alone else ["Initial"]
     spec: dict[str, Any] = {
+        "pods": "Resident" if choices.memory.has_room_for_all else "PerRound",
         "model": {"base": base},
         "recipe": recipe,
         "quorum": {"minimum": len(names)},
@@ -194,8 +264,6 @@ def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
         "participants": [{"name": name, "data": {"claimName": name}} for name in names],
         "exchange": {"size": "10Gi", "accessModes": ["ReadWriteOnce"]},
     }
-    if len(names) <= MOST_RESIDENT:
-        spec["pods"] = "Resident"
     if choices.epsilon is not None:
         spec["privacy"] = {
             "budget": {"epsilon": choices.epsilon, "delta": _choose_delta(result)},

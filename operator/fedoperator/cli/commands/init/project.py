@@ -81,20 +81,18 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
         raise UsageError("--rounds, --steps and --epochs must be 1 or more")
     if options.epochs and is_rehearsal:
         raise UsageError("--epsilon draws people at random, so it has no --epochs; use --rounds")
-    for path in (options.file, *options.test):
+    for path in options.test:
         if os.path.isdir(path):
-            raise UsageError(
-                f"{path} is a folder, but init splits one file; save its records as one table or "
-                "JSON Lines file, or write a manifest that names the folder in recipe.data.files"
-            )
-        if not os.path.isfile(path):
+            raise UsageError(f"--test: {path} is a folder; name each of its files with --test")
+    for path in (*options.files, *options.test):
+        if not (os.path.isfile(path) or os.path.isdir(path)):
             raise UsageError(f"{path}: there is no such file")
     given = options.labels[0].split(",") if len(options.labels) == 1 else options.labels
     labels = [label.strip() for label in given]
     if problem := next(recipe_labels.check_words(labels), None):
         raise UsageError(f"--labels: {problem}")
     return SplitRequest(
-        file=str(options.file),
+        files=list(map(str, options.files)),
         test_files=list(map(str, options.test)),
         columns=columns,
         context=options.context,
@@ -123,12 +121,12 @@ def _ask(program: str, request: Any, staging: Path, file: object) -> dict[str, A
 
 
 def _split(request: SplitRequest, staging: Path) -> SplitResult:
-    answer = _ask("fedtrain.recipes.splitting", request, staging, request.file)
+    answer = _ask("fedtrain.recipes.splitting", request, staging, request.source)
     result = SplitResult(**answer | {"shares": [SplitShare(**one) for one in answer["shares"]]})
     info = RECIPES[result.recipe]
     if "labels" in info.settings and len(result.labels) < info.fewest_labels:
         found = f"only the label {next(iter(result.labels))!r}" if result.labels else "no label"
-        raise UsageError(f"{request.file} has {found}; check that you named the right column")
+        raise UsageError(f"{request.source} has {found}; check that you named the right column")
     return result
 
 
@@ -152,7 +150,7 @@ def _preview(options: argparse.Namespace, result: SplitResult, staging: Path) ->
         max_new_tokens=document.choose_answer_tokens(result),
         has_images=result.has_images,
     )
-    answer = _ask("fedtrain.recipes.splitting.preview", request, staging, options.file)
+    answer = _ask("fedtrain.recipes.splitting.preview", request, staging, "the data")
     if "unavailable" not in answer:
         return Preview(**answer)
     result.notes.append(

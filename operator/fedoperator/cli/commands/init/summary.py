@@ -7,9 +7,12 @@ from itertools import pairwise
 from pathlib import Path
 
 from fedoperator.cli.commands.init.document import Choices, count_records
+from fedoperator.cli.commands.init.memory import ASSUMED_SIZE, Memory
+from fedoperator.cli.commands.init.tuning import FEWEST_CHECKED
 from fedoperator.common.formatting import align_columns, join_first, pluralize
 from fedoperator.verdicts import guarantee
 from fedtrain import contract
+from fedtrain.common import limits
 from fedtrain.contract import explain_overlap, splitting
 from fedtrain.contract.splitting import Preview, SplitResult
 
@@ -23,11 +26,9 @@ def describe(
     result: SplitResult, choices: Choices, preview: Preview | None, manifest: Path
 ) -> Iterator[str]:
     """The lines to print, which still contain the user's text as it is."""
-    has_branches = any(share.branch not in (None, share.name) for share in result.shares)
-    heads = ["participant", "training records", "test records", *["branch"] * has_branches]
-    rows = [[s.name, f"{s.train:,}", f"{s.test:,}", (s.branch or "")[:60]] for s in result.shares]
-    yield from align_columns(heads, [row[: len(heads)] for row in rows])
+    yield from _list_participants(result)
     yield ""
+    yield from _describe_names(result, choices)
     yield from result.notes
     if result.shared_people:
         yield (
@@ -48,7 +49,59 @@ def describe(
         yield guarantee.REHEARSED
     else:
         yield from _describe_length(result, choices, preview)
+    yield from _describe_check(result, choices)
+    yield _describe_memory(choices.memory)
     yield from _list_commands(result, choices, manifest)
+
+
+def _list_participants(result: SplitResult) -> list[str]:
+    heads = ["participant", "training records", "test records"]
+    if any(share.file for share in result.shares):
+        heads.append("file")
+    elif any(share.branch not in (None, share.name) for share in result.shares):
+        heads.append("branch")
+    rows = [
+        [share.name, f"{share.train:,}", f"{share.test:,}", share.file or (share.branch or "")[:60]]
+        for share in result.shares
+    ]
+    return align_columns(heads, [row[: len(heads)] for row in rows])
+
+
+def _describe_names(result: SplitResult, choices: Choices) -> Iterator[str]:
+    titles = [(share.name, share.branch or "") for share in result.shares]
+    changed = [f"{name} for {title[:60]}" for name, title in titles if not title.isascii()]
+    if not choices.title.isascii():
+        changed.append(f"{choices.name} for {choices.title} (--name changes it)")
+    if changed:
+        yield f"Kubernetes needs names in ASCII, so all results will say {', '.join(changed)}."
+
+
+def _describe_check(result: SplitResult, choices: Choices) -> Iterator[str]:
+    if "memorization" not in contract.RECIPES[result.recipe].settings:
+        return
+    check = "The check of memorization, which tells whether the model recites records,"
+    if choices.epsilon is not None:
+        yield f"{check} is off, because it does not work with a privacy budget."
+    elif "memorization" not in choices.tuning["evaluation"]:
+        yield (
+            f"{check} is off, because no participant has {FEWEST_CHECKED} test records. For a "
+            "rough result, add `memorization: {}` to spec.evaluation."
+        )
+    elif few := [share.name for share in result.shares if share.test < FEWEST_CHECKED]:
+        names = join_first(few, _MOST_SHOWN)
+        yield f"{check} is on, but is only rough with under {FEWEST_CHECKED} test records: {names}."
+
+
+def _describe_memory(memory: Memory) -> str:
+    line = f"On a CPU, each participant needs roughly {memory.each / 2**30:.1f} GiB"
+    if not memory.is_size_known:
+        line += f" if the model, whose size is unknown, has {ASSUMED_SIZE.parameters:,} weights"
+    line += f". This machine has {memory.machine / 2**30:.1f} GiB"
+    if memory.each > memory.machine:
+        return f"{line}, so use a GPU or a smaller --model."
+    if memory.has_room_for_all:
+        return f"{line}, so workers keep running between rounds (pods: Resident)."
+    return f"{line}, so workers take turns and start in each round (pods: PerRound), which is slow."
 
 
 def _describe_preview(result: SplitResult, preview: Preview) -> Iterator[str]:
@@ -67,13 +120,17 @@ def _describe_length(
     length = {"steps": recipe.get("steps"), "epochs": recipe.get("epochs", 1)}
     batch_size, available = recipe["batchSize"], count_records(result, preview)
     steps = drawn = seen = 0
-    for own in available:
+    warnings = []
+    for share, own in zip(result.shares, available, strict=True):
         ends = [
             contract.count_drawn(number, own, **length, batch_size=batch_size)
             for number in range(rounds + 1)
         ]
         steps += sum(math.ceil((end - start) / batch_size) for start, end in pairwise(ends))
         drawn, seen = drawn + ends[-1], seen + min(own, ends[-1])
+        if excess := contract.describe_excess(ends[-1], own):
+            remedy = f"use --epochs {contract.MOST_EPOCHS} or less, or fewer --rounds"
+            warnings.append(f"warning: {share.name}: {excess}; {remedy}")
     line = f"In {pluralize(rounds, 'round')}, the participants take {steps:,} steps in all"
     if preview:
         line += f", on about {round(drawn * preview.tokens / preview.records):,} tokens"
@@ -85,6 +142,8 @@ def _describe_length(
     else:
         yield f"{line}."
         yield f"warning: {shortfall}; to learn from all, add --epochs 1"
+    if contract.RECIPES[result.recipe].generates:
+        yield from warnings
 
 
 def _describe_labels(result: SplitResult) -> Iterator[str]:
@@ -110,7 +169,10 @@ def _list_commands(result: SplitResult, choices: Choices, manifest: Path) -> Ite
     keys = f", {folder / splitting.KEYS_FOLDER}/" if result.roster else ""
     yield ""
     yield f"Wrote {manifest}{keys} and {folder / splitting.DATA_FOLDER}/. Next:"
-    yield f"  fedtrain run {file} --out {out}"
+    jobs = ""
+    if choices.memory.fitting_workers < min(len(names), limits.count_cpus()):
+        jobs = f" --jobs {choices.memory.fitting_workers}"
+    yield f"  fedtrain run {file} --out {out}{jobs}"
     base = f" --base {_quote(choices.model_folder)}" if choices.model_folder else ""
     prompts = " --text COLUMN" if result.is_plain_text else ""
     yield f"  fedtrain predict {out} NEW_FILE{prompts}{base}"

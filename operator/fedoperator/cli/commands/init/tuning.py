@@ -5,16 +5,17 @@ baseline Alone trains with the same recipe but without the strategy, so the reci
 also suit a single participant.
 """
 
+import decimal
 import math
 import statistics
 from collections.abc import Sequence
 from typing import Any
 
-from fedtrain.contract import RECIPES, RecipeInfo
+from fedtrain.contract import MOST_EPOCHS, RECIPES, SHARED_NOISE_ALONE_ROUNDS, RecipeInfo
 
 _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""
-_FEWEST_CHECKED = 20
+FEWEST_CHECKED = 20
 """With fewer test records, the interval of an AUC says almost nothing."""
 _MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
 """The learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
@@ -44,15 +45,26 @@ def choose_check(recipe: str, tests: Sequence[int], rounds: int) -> dict[str, An
     Args:
         tests: Each participant's number of test records.
     """
-    if "memorization" not in RECIPES[recipe].settings or min(tests) < _FEWEST_CHECKED:
+    if "memorization" not in RECIPES[recipe].settings or max(tests) < FEWEST_CHECKED:
         return {}
     every = max(1, (rounds - 1) // 2)
     earliest, *_ = [*range(every, rounds, every), rounds][-3:]
-    records = max(_FEWEST_CHECKED, _GENERATED_ANSWERS // len(tests))
+    records = max(FEWEST_CHECKED, _GENERATED_ANSWERS // len(tests))
     return {
         "evaluation": {"every": every, "memorization": {"records": records}},
         "keep": {"last": max(3, rounds - earliest + 1)},
     }
+
+
+def limit_epochs(epochs: float, rounds: int) -> float:
+    """The `epochs` of a language model's round, but at most `MOST_EPOCHS` in all `rounds`."""
+    three_digits = decimal.Context(prec=3, rounding=decimal.ROUND_DOWN)
+    return float(three_digits.create_decimal(str(min(epochs, MOST_EPOCHS / rounds))))
+
+
+def choose_alone_epochs(rounds: int) -> float:
+    """A language model's `epochs` with shared noise, where only the baseline Alone reads them."""
+    return limit_epochs(1, min(rounds, SHARED_NOISE_ALONE_ROUNDS))
 
 
 def choose_lora_rate(recipe: str, width: int | None) -> float:
@@ -93,11 +105,17 @@ def _tune_tagging(records: Sequence[int]) -> dict[str, Any]:
 
 
 def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
-    """One epoch of LoRA, or a brief trial on a large file."""
+    """One epoch of LoRA, a few on a small file, or a brief trial on a large one.
+
+    A round counts epochs, because with equal steps a small participant would repeat its records.
+    """
+    rounds, batch = 4, 8
+    length = _choose_length(records, batch=batch, most_steps=10)
+    epochs = length.get("epochs") or length["steps"] * batch / max(1, statistics.mean(records))
+    recipe = {"epochs": limit_epochs(epochs, rounds), "batchSize": batch}
     return {
-        "rounds": 4,
-        "recipe": _choose_length(records, batch=8, most_steps=10)
-        | {"learningRate": _MEASURED_RATE},
+        "rounds": rounds,
+        "recipe": recipe | {"learningRate": _MEASURED_RATE},
         "adapters": {"aggregation": "Product", "rank": 8},
     }
 

@@ -11,13 +11,13 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
 from fedoperator.cli.commands.init import project
-from fedoperator.cli.commands.init.tuning import choose_tuning
+from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_tuning
 from fedoperator.client import invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.local import project_folders
 from fedoperator.resources.claims import SITES_CLAIM
-from fedtrain.contract import splitting
+from fedtrain.contract import RECIPES, splitting
 
 Spec = dict[str, Any]
 
@@ -122,6 +122,11 @@ def _set_budget(spec: Spec, epsilon: float) -> None:
         spec.pop("adapters", None)
         spec |= {key: tuned[key] for key in ("rounds", "adapters") if key in tuned}
         spec["recipe"] = own | tuned.get("recipe", {})
+        baselines = (spec.get("evaluation") or {}).get("baselines") or ()
+        if "Alone" in baselines and RECIPES[recipe["name"]].generates:
+            spec["recipe"]["epochs"] = choose_alone_epochs(spec["rounds"])
+            if "learningRate" in recipe:
+                spec["recipe"]["learningRate"] = recipe["learningRate"]
         if spec.get("evaluation"):
             spec["evaluation"] |= tuned["evaluation"]
 
