@@ -4752,7 +4752,9 @@ spec:
                     maximum: 1000
                     minimum: 1
                     type: integer
-                    description: Stop after this many consecutive evaluations without a new best value.
+                    description: 'Stop after this many consecutive evaluations without a new best
+                      value. The best model stays on the exchange volume, and spec.result: Best delivers
+                      it.'
                   mode:
                     enum:
                     - Max
@@ -6330,8 +6332,8 @@ spec:
                     type: integer
                   best:
                     default: 0
-                    description: 'Number of best global models to keep, however old they are. Default:
-                      0.'
+                    description: 'Number of best global models to keep, however old they are. With
+                      spec.result: Best, at least one is kept. Default: 0.'
                     maximum: 100
                     minimum: 0
                     type: integer
@@ -6345,6 +6347,14 @@ spec:
                       as in spec.stop.
                 type: object
                 default: {}
+              result:
+                enum:
+                - Last
+                - Best
+                type: string
+                description: 'The final model, which spec.output, exports, sites and model.from get.
+                  Last (the default): that of the last round. Best: the best evaluated one, by keep.metric
+                  or else spec.stop.'
               output:
                 description: After the last round, a Job writes the global model and its card into
                   a claim, as `fedtrain export` would. The training succeeds only then. You can edit
@@ -7270,6 +7280,38 @@ spec:
               message: trains a second model in each round, which privacy.budget does not cover; use
                 fineTune
               fieldPath: .personalization.ditto
+            - rule: '!(has(self.result) && self.result == ''Best'') || self.rounds != 0'
+              message: 'Best chooses among trained models, but rounds: 0 only evaluates; remove it,
+                or set spec.rounds to 1 or more'
+              fieldPath: .result
+            - rule: '!(has(self.result) && self.result == ''Best'') || self.rounds == 0 || has(self.evaluation)'
+              message: 'Best needs an evaluation to find the best model; add spec.evaluation: {},
+                or use Last'
+              fieldPath: .result
+            - rule: '!(has(self.result) && self.result == ''Best'') || self.rounds == 0 || has(self.keep.metric)
+                || has(self.stop)'
+              message: Best needs a metric to find the best model; add keep.metric or spec.stop, or
+                use Last
+              fieldPath: .result
+            - rule: '!(has(self.result) && self.result == ''Best'') || !has(self.personalization)
+                || !has(self.personalization.fineTune)'
+              message: Best cannot be combined with personalization.fineTune, which starts from the
+                last model; remove one of them
+              fieldPath: .result
+            - rule: '!(has(self.result) && self.result == ''Best'') || !has(self.personalization)
+                || !has(self.personalization.ditto)'
+              message: Best cannot be combined with personalization.ditto, because participants keep
+                only their latest personal models; remove one of them
+              fieldPath: .result
+            - rule: '!(has(self.result) && self.result == ''Best'') || !(has(self.evaluation) && has(self.evaluation.baselines)
+                && ''Alone'' in self.evaluation.baselines)'
+              message: Best cannot be combined with the baseline Alone, which is scored only after
+                its last round, so the comparison would be unfair; remove one of them
+              fieldPath: .result
+            - rule: '!(has(self.result) && self.result == ''Best'') || !has(self.privacy) || !has(self.privacy.budget)'
+              message: Best cannot be combined with privacy.budget, which does not cover choosing
+                a model by its scores; use Last
+              fieldPath: .result
             - rule: '!has(self.privacy) || !has(self.privacy.roster) || self.participants.all(p, has(p.identity)
                 || has(p.site))'
               message: participants must sign their updates; set identity for each one without a site
@@ -7698,7 +7740,8 @@ spec:
                 title: text
                 type: string
               globalModel:
-                description: The last published global model, which is the result so far.
+                description: The last published global model, which is the result so far unless `result`
+                  is set.
                 properties:
                   round:
                     description: Number of the round that published the model.
@@ -7725,6 +7768,161 @@ spec:
                 - round
                 - path
                 - digest
+                type: object
+              result:
+                description: 'With spec.result: Best, the first model of `kept` and its scores. It
+                  is not set until a model has been ranked.'
+                properties:
+                  round:
+                    description: Number of the round that published the model.
+                    type: integer
+                  model:
+                    description: Path and digest of the model.
+                    properties:
+                      round:
+                        description: Number of the round that published the model.
+                        type: integer
+                      path:
+                        description: Path of the model's safetensors file, relative to the root of
+                          the exchange volume; for several files, the path of their index.
+                        maxLength: 253
+                        title: text
+                        type: string
+                      digest:
+                        description: Digest of the model, which is the same for one file and for several
+                          files. If the strategy has a state, such as momentum, the digest of the
+                          state follows after a plus sign.
+                        maxLength: 253
+                        title: text
+                        type: string
+                      baseModel:
+                        maxLength: 253
+                        title: text
+                        type: string
+                        description: Digest of the frozen base model with which the global model was
+                          trained.
+                    required:
+                    - round
+                    - path
+                    - digest
+                    type: object
+                  metrics:
+                    description: Metrics of the model, including the totals of evaluation.memorization.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      type: number
+                  fromCounts:
+                    description: The metrics that are over all records, rather than means over participants.
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  labelScores:
+                    description: Precision, recall and F1 of each label, if the metrics come from
+                      counts by label.
+                    properties:
+                      labels:
+                        description: The labels in the order of their names.
+                        items:
+                          description: How well the model finds one label in the test records of all
+                            evaluators.
+                          properties:
+                            label:
+                              description: Name of the label, or of the kind of entity.
+                              maxLength: 256
+                              type: string
+                            precision:
+                              description: Share of the label's predictions that are right, or 0 without
+                                any.
+                              type: number
+                            recall:
+                              description: Share of the records with the label in which it is found
+                                (sensitivity), or 0 without any.
+                              type: number
+                            f1:
+                              description: Harmonic mean of precision and recall.
+                              type: number
+                            support:
+                              description: Number of test records, or entities, that have the label.
+                              type: integer
+                          required:
+                          - label
+                          - precision
+                          - recall
+                          - f1
+                          - support
+                          type: object
+                        maxItems: 200
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      total:
+                        description: Number of all labels, including those that `labels` has no room
+                          for.
+                        type: integer
+                      untested:
+                        description: Number of labels that no evaluator has a test record of.
+                        type: integer
+                      entities:
+                        description: Whether the labels are kinds of entities.
+                        type: boolean
+                    type: object
+                  spread:
+                    description: For each metric, the evaluators with the worst and the best value.
+                    maxProperties: 20
+                    type: object
+                    additionalProperties:
+                      description: The worst and the best value of a metric among the participants
+                        that measured it.
+                      properties:
+                        worst:
+                          description: The worst value of the metric and its participant; in a tie,
+                            the first by name.
+                          properties:
+                            name:
+                              description: Name of the participant that measured the value.
+                              maxLength: 253
+                              title: text
+                              type: string
+                            value:
+                              description: Value of the metric that the participant measured.
+                              type: number
+                          required:
+                          - name
+                          - value
+                          type: object
+                        best:
+                          description: The best value of the metric and its participant; in a tie,
+                            the first by name.
+                          properties:
+                            name:
+                              description: Name of the participant that measured the value.
+                              maxLength: 253
+                              title: text
+                              type: string
+                            value:
+                              description: Value of the metric that the participant measured.
+                              type: number
+                          required:
+                          - name
+                          - value
+                          type: object
+                      required:
+                      - worst
+                      - best
+                      type: object
+                  missingEvaluators:
+                    description: The evaluators that the metrics lack, like north (Late). Only the
+                      first three are named.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                required:
+                - round
+                - model
                 type: object
               output:
                 description: The place of spec.output, from when the rounds have succeeded. The model
@@ -7809,7 +8007,7 @@ spec:
                     type: string
                     description: Its --out folder, with `fedtrain run`.
                   model:
-                    description: Its final model, which round 0 copies.
+                    description: Its result, which round 0 copies.
                     properties:
                       round:
                         description: Number of the round that published the model.
@@ -8278,7 +8476,7 @@ spec:
                   limits.
                 type: integer
               kept:
-                description: The global models that keep.best keeps, the best first.
+                description: The global models that keep.best or spec.result keeps, the best first.
                 items:
                   description: 'A global model that is among the best by a metric: stop.metric or
                     keep.metric.'
@@ -8615,6 +8813,27 @@ spec:
           message: cannot be added once the training has started, because they need the initial model;
             undo the change, or create a new training
           fieldPath: .spec.evaluation.baselines
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (has(self.spec.result) && self.spec.result
+            == ''Best'') == (has(oldSelf.spec.result) && oldSelf.spec.result == ''Best'')'
+          message: cannot be changed once the training has started; undo the change, or create a new
+            training (use another name, or delete this one first)
+          fieldPath: .spec.result
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !(has(self.spec.result) &&
+            self.spec.result == ''Best'') || !(has(oldSelf.spec.result) && oldSelf.spec.result ==
+            ''Best'') || ((has(self.spec.keep.metric) ? self.spec.keep.metric : has(self.spec.stop)
+            ? self.spec.stop.metric : '''') == (has(oldSelf.spec.keep.metric) ? oldSelf.spec.keep.metric
+            : has(oldSelf.spec.stop) ? oldSelf.spec.stop.metric : '''') && (has(self.spec.stop) &&
+            !has(self.spec.keep.metric) ? self.spec.stop.of : ''Mean'') == (has(oldSelf.spec.stop)
+            && !has(oldSelf.spec.keep.metric) ? oldSelf.spec.stop.of : ''Mean'') && (has(self.spec.stop)
+            && has(self.spec.stop.mode) && (!has(self.spec.keep.metric) || self.spec.keep.metric ==
+            self.spec.stop.metric) ? self.spec.stop.mode : '''') == (has(oldSelf.spec.stop) && has(oldSelf.spec.stop.mode)
+            && (!has(oldSelf.spec.keep.metric) || oldSelf.spec.keep.metric == oldSelf.spec.stop.metric)
+            ? oldSelf.spec.stop.mode : '''') && (!has(self.spec.evaluation) || !has(oldSelf.spec.evaluation)
+            || self.spec.evaluation.lessIsBetter == oldSelf.spec.evaluation.lessIsBetter))'
+          message: Best cannot change its ranking once the training has started, because the models
+            that lost are deleted; undo the change of keep.metric, stop or evaluation.lessIsBetter,
+            or create a new training
+          fieldPath: .spec.result
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.strategy.name !=
             ''SCAFFOLD'' || (size(self.spec.participants) == size(oldSelf.spec.participants) && size(self.spec.participants
             + oldSelf.spec.participants) == size(oldSelf.spec.participants))'

@@ -237,8 +237,18 @@ def estimate_disk_usage(spec: TrainingSpec, run: DryRun, model: ModelSize) -> tu
             size for role, size in written.items() if role.traits.product is Product.METRICS
         )
         peak = max(peak, _sum(globals_, patches, updates, receipts))
-    best = min(spec.keep.best, max(0, spec.rounds - spec.keep.last)) * globals_[max(globals_)]
+    best = min(_count_best(spec), max(0, spec.rounds - spec.keep.last)) * globals_[max(globals_)]
     return peak + best, _sum(globals_, patches, updates, receipts) + best
+
+
+def _count_best(spec: TrainingSpec) -> int:
+    """The most models that stay for their scores. That of stop.patience is one of keep.best if
+    both rank alike."""
+    stop, ranking = spec.stop, spec.ranking
+    if stop is None or ranking is None or not spec.has_patience:
+        return spec.kept_best
+    ranks_alike = (stop.metric, stop.of) == (ranking.metric, ranking.of)
+    return max(spec.kept_best, 1) if ranks_alike else spec.kept_best + 1
 
 
 def _sum(*parts: Mapping[int, int]) -> int:

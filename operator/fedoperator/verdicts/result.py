@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from fedoperator.api.status import BestModel, Result
-from fedoperator.api.training import Training
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.verdicts import direction, main_metric
 
 NOTHING_RANKED = "NothingRanked"
@@ -49,13 +49,13 @@ def focus_on_result(training: Training) -> Training:
 
 def describe_unranked(training: Training) -> str:
     """The warning for a training that has found no best model to deliver; otherwise ""."""
-    spec = training.spec
-    if not spec.delivers_best or spec.ranking is None or training.status.result is not None:
-        return ""
-    return (
-        f"spec.result is Best, but no evaluation reported {spec.ranking.metric}, so the result is "
-        "the last model"
-    )
+    is_unranked = training.spec.delivers_best and training.status.result is None
+    return describe_fallback(training.spec) if is_unranked else ""
+
+
+def describe_fallback(spec: TrainingSpec) -> str:
+    metric = spec.ranking.metric if spec.ranking else "a metric"
+    return f"spec.result is Best, but no round has a score for {metric}, so the last model is used"
 
 
 def find_best(training: Training) -> BestModel | None:

@@ -28,15 +28,16 @@ for rnd in rounds(model, files={"adapter_config.json": json.dumps(config)}):
 """
 
 
-def seal(folder: Path) -> tuple[dict, list[str]]:
-    """The fields and the options of a training in which a, b and c seal their updates."""
+def seal(folder: Path, holders: str = "ab") -> tuple[dict, list[str]]:
+    """The fields and the options of a training in which a, b and c seal their updates, or without
+    key holders only sign them."""
     secrets = {name: SecretKey.generate(name) for name in "abc"}
-    roster = Roster.from_keys([secret.public for secret in secrets.values()], ["a", "b"])
+    roster = Roster.from_keys([secret.public for secret in secrets.values()], list(holders))
     (folder / "roster.json").write_text(roster.to_json())
     for name, secret in secrets.items():
         write_identity(ParticipantIdentity(secret, roster), folder / name)
     spec = {
-        "privacy": {"roster": roster.fingerprint, "keyHolders": ["a", "b"]},
+        "privacy": {"roster": roster.fingerprint, "keyHolders": list(holders) or None},
         "strategy": {"normBound": 1.0},
         "weight": {"by": "Uniform"},
         "quorum": {"minimum": 3},

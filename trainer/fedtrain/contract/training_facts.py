@@ -26,7 +26,8 @@ class TrainingFacts:
         hub, commit: the base model that the training fetched.
         system_prompt, settings: the recipe's system prompt, and its other options in words.
         participants: the names of all participants, with or without an update.
-        verdict: rows of the card's table, each a heading and a text, on whether they gained.
+        verdict: rows of the card's table, each a heading and a text, on why this model was chosen
+            and whether the participants gained.
         labels: the scores of each label, if the model has any.
     """
 

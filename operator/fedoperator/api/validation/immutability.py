@@ -10,6 +10,7 @@ from fedoperator.api.personalization import Personalization
 from fedoperator.api.strategy import StrategySpec, cel_lacks_trait
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation.evaluation import cel_has_baseline
+from fedoperator.api.validation.result import cel_delivers_best
 
 IMMUTABLE_FIELDS = (
     "strategy",
@@ -61,6 +62,11 @@ _BASELINE_ADDED = (
     "cannot be added once the training has started, because they need the initial model; undo the "
     "change, or create a new training"
 )
+_RANKING_CHANGED = (
+    "Best cannot change its ranking once the training has started, because the models that lost "
+    "are deleted; undo the change of keep.metric, stop or evaluation.lessIsBetter, or create a new "
+    "training"
+)
 _PARTICIPANTS_WITH_SEALING = (
     "cannot be added or removed with sealed updates, whose scale is the number of participants; "
     "undo the change, or create a new training"
@@ -79,6 +85,39 @@ def _cel_unchanged(field: str) -> str:
     """A CEL expression that is true if an optional field has not changed."""
     here, there = f"has(self.{field})", f"has(oldSelf.{field})"
     return f"({here} == {there} && (!{here} || self.{field} == oldSelf.{field}))"
+
+
+def _cel_ranking(spec: str) -> tuple[str, ...]:
+    """CEL expressions for the values of `_read_ranking`."""
+    keep, stop = f"{spec}.keep.metric", f"{spec}.stop"
+    stop_ranks = f"has({stop}) && !has({keep})"
+    has_mode = f"has({stop}) && has({stop}.mode) && (!has({keep}) || {keep} == {stop}.metric)"
+    return (
+        f"(has({keep}) ? {keep} : has({stop}) ? {stop}.metric : '')",
+        f"({stop_ranks} ? {stop}.of : 'Mean')",
+        f"({has_mode} ? {stop}.mode : '')",
+    )
+
+
+def _read_ranking(spec: TrainingSpec) -> tuple[str, str, str]:
+    """The metric that ranks the models, which of its values counts, and its stop.mode if any."""
+    ranking, stop = spec.ranking, spec.stop
+    if ranking is None:
+        return "", "Mean", ""
+    mode = stop.mode if stop and stop.metric == ranking.metric else None
+    return ranking.metric, ranking.of, mode or ""
+
+
+def _cel_has_same_ranking() -> str:
+    pairs = zip(_cel_ranking("self.spec"), _cel_ranking("oldSelf.spec"), strict=True)
+    same = " && ".join(f"{new} == {old}" for new, old in pairs)
+    new, old = "self.spec.evaluation", "oldSelf.spec.evaluation"
+    return f"{same} && (!has({new}) || !has({old}) || {new}.lessIsBetter == {old}.lessIsBetter)"
+
+
+def _has_same_ranking(old: TrainingSpec, new: TrainingSpec) -> bool:
+    lists = {frozenset(spec.evaluation.less_is_better) for spec in (old, new) if spec.evaluation}
+    return _read_ranking(old) == _read_ranking(new) and len(lists) <= 1
 
 
 def transition_rules() -> Iterator[tuple[str, str, str]]:
@@ -104,6 +143,10 @@ def transition_rules() -> Iterator[tuple[str, str, str]]:
         for name in ("Initial", "Alone")
     )
     yield "spec.evaluation.baselines", f"{before} || ({known})", _BASELINE_ADDED
+    new, old = cel_delivers_best("self.spec"), cel_delivers_best("oldSelf.spec")
+    yield "spec.result", f"{before} || {new} == {old}", IMMUTABLE
+    same = _cel_has_same_ranking()
+    yield "spec.result", f"{before} || !{new} || !{old} || ({same})", _RANKING_CHANGED
     new, old = "self.spec.participants", "oldSelf.spec.participants"
     # In CEL, the sum of two lists keyed by name has each name once.
     same = f"size({new}) == size({old}) && size({new} + {old}) == size({old})"
@@ -144,7 +187,7 @@ def is_fixed(field: str, spec: TrainingSpec) -> bool:
     """Whether a training that has started allows no change at all of the field with this path."""
     if field == "spec.rounds":
         return spec.budget is not None
-    return field in map(_api_path, IMMUTABLE_FIELDS)
+    return field == "spec.result" or field in map(_api_path, IMMUTABLE_FIELDS)
 
 
 def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tuple[str, str]]:
@@ -161,6 +204,10 @@ def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tup
         yield "spec.rounds", _ROUNDS_WITH_ALONE
     if set(new.baselines) - set(old.baselines):
         yield "spec.evaluation.baselines", _BASELINE_ADDED
+    if old.delivers_best != new.delivers_best:
+        yield "spec.result", IMMUTABLE
+    elif new.delivers_best and not _has_same_ranking(old, new):
+        yield "spec.result", _RANKING_CHANGED
     if old.by_name.keys() != new.by_name.keys():
         if new.strategy.info.control_variates:
             yield "spec.participants", _PARTICIPANTS_WITH_SCAFFOLD

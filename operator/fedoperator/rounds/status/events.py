@@ -17,7 +17,7 @@ from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import scoring, totals
 from fedoperator.rounds.status import output_status, round_warnings
-from fedoperator.verdicts import direction
+from fedoperator.verdicts import direction, result
 from fedtrain.contract import Role, count_alone_rounds
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
@@ -58,6 +58,7 @@ def build_events(
             more = len(rnd.spec.invited) - 10
             text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
             found.append(Event(reason="RoundStarted", message=text))
+    found.extend(_result_events(spec, before, after))
     of_phase = list_phase_events(before, after)
     if not any(event.reason in absence.AWAITS_CONSENT for event in (*found, *of_phase)):
         found.extend(_consent_events(rounds_before, rounds_after))
@@ -108,6 +109,16 @@ def _direction_events(
         for text in direction.list_warnings(spec, after.metrics):
             if text not in known:
                 yield Event(reason=direction.REASON, message=text, warning=True)
+
+
+def _result_events(
+    spec: TrainingSpec, before: TrainingStatus, after: TrainingStatus
+) -> Iterator[Event]:
+    """Warn when the rounds succeed without a best model to deliver."""
+    succeeds = after.has_ended_rounds and not before.has_ended_rounds and after.phase != "Failed"
+    if succeeds and spec.delivers_best and after.result is None:
+        text = result.describe_fallback(spec)
+        yield Event(reason=result.NOTHING_RANKED, message=text, warning=True)
 
 
 def _consent_events(before: Rounds, after: Rounds) -> Iterator[Event]:

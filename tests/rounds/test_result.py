@@ -1,0 +1,147 @@
+"""Tests which model a training delivers, with which scores, and that it stays on the volume."""
+
+import pytest
+
+from fedoperator.forecast import dry_run, estimate, file_sizes
+from fedoperator.rounds.model import card_facts, continuation
+from fedoperator.verdicts import memorization
+from fedoperator.verdicts.result import find_better, find_result
+from fedtrain.contract import CHECKED_PARTICIPANTS, Role
+from tests.support import peak
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training
+
+STOP = {"metric": "accuracy", "patience": 4}
+OUTPUT = {"claimName": "models"}
+
+
+class PeakingCluster(SimulatedCluster):
+    def _own_result(self, identity):
+        if identity.role is Role.EVALUATE:
+            return {"metrics": {"accuracy": peak.ACCURACY[identity.round]}, "samples": 8}
+        return super()._own_result(identity)
+
+
+def peaking(**changes) -> SimulatedCluster:
+    return PeakingCluster(training=a_training(2, **peak.SPEC | changes))
+
+
+def list_tasks(cluster: SimulatedCluster, role: Role) -> list:
+    return [one.task for key, one in cluster.workloads.items() if key.role is role]
+
+
+def is_best_kept(cluster: SimulatedCluster) -> bool:
+    later = [task for task in list_tasks(cluster, Role.AGGREGATE) if task.round > 2]
+    assert len(later) > 2
+    return all("global/2/1" in (task.model.path, *task.keep) for task in later)
+
+
+@pytest.mark.parametrize("ranking", [{}, {"keep": {}, "stop": STOP}], ids=["keep", "stop"])
+def test_the_best_model_is_delivered_with_its_scores_after_its_round_is_deleted(ranking):
+    cluster = peaking(history=2, output=OUTPUT, **ranking).in_round(3)
+    model = cluster.round(2).status.global_model
+    training = cluster.run_to_end().training
+    result, status = find_result(training), training.status
+    assert "digits-00002" not in cluster.rounds
+    assert (result.model, result.metrics) == (model, {"accuracy": 0.9})
+    assert [best.model for best in status.kept] == [model]
+    assert status.metrics == {"accuracy": peak.ACCURACY[status.round]}
+    assert status.global_model.round == status.round
+    assert "round 2" in status.message
+    assert is_best_kept(cluster)
+    output = list_tasks(cluster, Role.OUTPUT)[-1]
+    assert (output.model.path, output.card.metrics) == (model.folder, result.metrics)
+    assert card_facts.collect(training, status.round).metrics == status.metrics
+    assert continuation.pin(a_training(), training).status.earlier.model == model
+    assert find_better(training) is None
+    assert not [event for event in cluster.events if event.warning]
+
+
+@pytest.mark.parametrize("writes", [1, 2, 3])
+def test_the_result_survives_an_operator_that_keeps_crashing(writes):
+    cluster = peaking(history=2)
+    for _ in range(300):
+        cluster.reconcile(crash_after=writes)
+        for task in cluster.active_tasks():
+            cluster.succeed(task)
+    assert cluster.training.status.phase == "Succeeded"
+    assert cluster.training.status.result == peaking().run_to_end().training.status.result
+    assert is_best_kept(cluster)
+
+
+def test_a_model_stays_while_its_evaluation_is_pending():
+    cluster = peaking(keep={"metric": "accuracy", "last": 2}).in_round(3)
+    for _ in range(2):
+        cluster.succeed_all(Role.TRAIN).succeed_all(Role.AGGREGATE)
+    assert cluster.training.status.result.round == 1
+    assert is_best_kept(cluster.run_to_end())
+
+
+def test_the_result_keeps_its_missing_evaluators_and_its_check_of_memorization():
+    cluster = peaking(history=2, retries=0).in_round(3)
+    cluster.fail(cluster.task("south", Role.EVALUATE))
+    training = cluster.run_to_end().training
+    result = training.status.result
+    assert result.missing_evaluators == "south (ScriptFailed)"
+    assert "south" in training.status.message
+
+    checked = result.replace(metrics=dict.fromkeys(memorization.BY_ROUND, 1))
+    training = training.replace(status=training.status.replace(result=checked, evaluations=None))
+    card = card_facts.collect(training, 2)
+    assert card.metrics[CHECKED_PARTICIPANTS] == 1
+    assert ["Not evaluated by", result.missing_evaluators] in card.verdict
+    assert memorization.describe_rounds(training)[0].startswith("round 2")
+
+
+@pytest.mark.parametrize("output", [None, OUTPUT])
+def test_if_nothing_was_ranked_the_last_model_is_delivered_with_one_warning(output):
+    cluster = peaking(rounds=3, keep={"metric": "f1"}, output=output).run_to_end()
+    assert find_result(cluster.training).round == 3
+    (event,) = (event for event in cluster.events if event.reason == "NothingRanked")
+    assert event.warning
+    assert event.message in cluster.training.status.message
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_kept"),
+    [
+        ({}, False),
+        ({"stop": {"metric": "accuracy", "target": 1}}, False),
+        ({"stop": STOP}, True),
+        ({"stop": STOP | {"of": "Worst"}}, True),
+        ({"keep": {"best": 1, "metric": "accuracy"}}, True),
+    ],
+)
+def test_by_default_the_last_model_is_delivered_and_a_better_one_is_named(spec, is_kept):
+    cluster = peaking(result=None, output=OUTPUT, **{"keep": {}} | spec).run_to_end()
+    status, better = cluster.training.status, find_better(cluster.training)
+    assert status.result is None
+    assert list_tasks(cluster, Role.OUTPUT)[-1].model.path == status.global_model.folder
+    assert (better.round, better.value, better.result_value) == (2, 0.9, status.metrics["accuracy"])
+    assert better.is_kept == is_best_kept(cluster) == is_kept
+
+
+def test_no_round_is_better_than_the_last_of_a_training_that_keeps_improving():
+    assert find_better(a_cluster(evaluation={}).run_to_end().training) is None
+
+
+def test_a_model_does_not_get_the_scores_of_an_earlier_one():
+    training = peaking(result=None).in_round(3).training
+    assert training.status.metrics
+    assert (find_result(training).round, find_result(training).metrics) == (2, {})
+
+
+@pytest.mark.parametrize(
+    ("spec", "count"),
+    [
+        ({}, 1),
+        ({"result": None, "stop": STOP}, 1),
+        ({"stop": STOP}, 1),
+        ({"stop": STOP | {"metric": "loss"}}, 2),
+    ],
+)
+def test_the_plan_counts_the_models_that_stay_for_their_scores(spec, count):
+    plain, model = peaking(result=None).training, file_sizes.from_count(10**6)
+    run = dry_run.simulate(plain.spec, plain.name)
+    before, _ = estimate.estimate_disk_usage(plain.spec, run, model)
+    after, _ = estimate.estimate_disk_usage(peaking(**spec).training.spec, run, model)
+    assert round((after - before) / 4e6) == count
