@@ -59,6 +59,8 @@ def build_events(
             text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
             found.append(Event(reason="RoundStarted", message=text))
     found.extend(_result_events(spec, before, after))
+    if not before.metrics:
+        found.extend(_unweighted_events(spec, rounds_before, rounds_after))
     of_phase = list_phase_events(before, after)
     if not any(event.reason in absence.AWAITS_CONSENT for event in (*found, *of_phase)):
         found.extend(_consent_events(rounds_before, rounds_after))
@@ -119,6 +121,21 @@ def _result_events(
     if succeeds and spec.delivers_best and after.result is None:
         text = result.describe_fallback(spec)
         yield Event(reason=result.NOTHING_RANKED, message=text, warning=True)
+
+
+def _unweighted_events(spec: TrainingSpec, before: Rounds, after: Rounds) -> Iterator[Event]:
+    """Warn when a script's first evaluation turns out to have no `samples` to be weighted by."""
+
+    def has_unweighted(rounds: Rounds) -> bool:
+        return any(totals.is_unweighted(rnd.status) for rnd in rounds.values())
+
+    needs_samples = spec.recipe is None and spec.weight.by != "Uniform"
+    if needs_samples and has_unweighted(after) and not has_unweighted(before):
+        text = (
+            "the mean of the evaluators' scores is unweighted; to weight it, have evaluate() "
+            'return the number of test records as "samples"'
+        )
+        yield Event(reason="MeanUnweighted", message=text, warning=True)
 
 
 def _consent_events(before: Rounds, after: Rounds) -> Iterator[Event]:
