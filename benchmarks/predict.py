@@ -74,10 +74,10 @@ def measure_memory(folder: Path, texts: Sequence[str]) -> None:
     """With one layer, to save time. Loading the model a second time would raise the peak."""
     model, file = save_classifier(folder / "shallow", num_hidden_layers=1), folder / "copies.csv"
     flags = program.parse_flags([str(model), str(write_texts(file, texts)), "--text=text"])
-    predictor, options = program.load_predictor(flags, folder)
+    predictor = program.load_predictor(flags, folder)
     for copies in (1, 10):
         with file.with_suffix(".out").open("w") as out:
-            program.predict_file(predictor, options, write_texts(file, texts, copies), out)
+            program.predict_file(predictor, write_texts(file, texts, copies), out)
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
         print(f"{copies * len(texts):,} rows: peak of {peak:.0f} MiB", flush=True)
 
