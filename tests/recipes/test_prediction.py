@@ -38,6 +38,12 @@ def read_table(text):
     return list(csv.reader(io.StringIO(text[1:], newline="")))
 
 
+def ask(predict, model, question, *flags, code=0):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(question)))
+        return predict(model, "-", *flags, code=code)
+
+
 def compare_with_run(site, predict, truth):
     """Check the scores, and return the predictions, which must not depend on the truth."""
     reported, tests = evaluate(site), site.data / "test.jsonl"
@@ -80,6 +86,9 @@ def test_answers_get_the_scores_of_the_run(tmp_path, monkeypatch, predict, kind,
     answers = compare_with_run(site, predict, "A")
     assert predict.scores["chrf"] > 0
     assert max(len(answer.split()) for answer in answers) == 4
+    asked = ask(predict, site.out, b"w6\n\nw21\n")
+    assert asked.out == f"{answers[0]}\n"
+    assert "also read C" in asked.err
 
     turns = [{"role": role, "content": "w7"} for role in ("user", "assistant", "user")]
     chats = [turns, [*turns, {"role": "assistant", "content": "w8", "weight": 1}], turns[1:2]]
@@ -110,6 +119,7 @@ def test_entities_get_the_scores_of_the_run_and_offsets_into_the_file(
     file = write_lines(tmp_path / "new.jsonl", [{"text": text}, {"text": other}])
     plain, decomposed = read_predictions(predict(site.out, file).out)
     assert plain
+    assert json.loads(ask(predict, site.out, other.encode()).out) == decomposed
     for one, two in zip(plain, decomposed, strict=True):
         found = unicodedata.normalize("NFC", other[two["start"] : two["end"]])
         assert found.split() == text[one["start"] : one["end"]].split() == one["text"].split()
@@ -121,6 +131,23 @@ def model(tmp_path_factory):
         site = ClassifierSite(tmp_path_factory.mktemp("classifier"), patch)
         publish(site, "--column=text=Message", "--column=label=Queue", "--column=patient=ID")
     return site.out
+
+
+def test_a_question_gets_the_answer_that_it_gets_in_a_file(model, predict, tmp_path):
+    file = write_lines(tmp_path / "a.jsonl", [{"Message": "w10 w11"}])
+    expected = json.loads(predict(model, file).out)
+    asked = ask(predict, model, "w10 w11\n".encode("utf-16le"), "--encoding=utf-16le")
+    assert asked.out == f"{expected['prediction']}\n"
+    assert f"probability {expected['probability']:.4f}" in asked.err
+
+
+@pytest.mark.parametrize(
+    ("question", "cause"),
+    [(b" \n", "is empty"), (b"\xff", "--encoding"), (b"w" * 1_000_001, "name a file")],
+    ids=["empty", "undecodable", "long"],
+)
+def test_an_unusable_question_is_refused(model, predict, question, cause):
+    assert cause in ask(predict, model, question, code=1).err
 
 
 def test_a_table_keeps_its_rows_and_columns(model, predict, tmp_path):

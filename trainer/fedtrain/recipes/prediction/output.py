@@ -88,7 +88,10 @@ class CsvWriter:
         row, cells = record.whole, dict[_Key, object]()
         if isinstance(row, WholeRow):
             cells = dict(zip(_list_keys(row), row.cells, strict=False))
-        texts = [*(_format_cell(cells.get(key)) for key in self._keys), *map(_format_own, added)]
+        texts = [
+            *(_format_cell(cells.get(key)) for key in self._keys),
+            *map(format_prediction, added),
+        ]
         self._writer.writerow(map(escape_formula, texts))
 
 
@@ -98,10 +101,10 @@ def _format_cell(value: object) -> str:
     return "" if (text := stringify(value)) is None else str(text)
 
 
-def _format_own(value: object) -> str:
+def format_prediction(value: object) -> str:
     """Several labels or probabilities are separated as the recipe reads them; entities are JSON."""
     if isinstance(value, tuple):
-        return "; ".join(map(_format_own, value))
+        return "; ".join(map(format_prediction, value))
     return f"{value:.4f}" if isinstance(value, float) else _format_cell(value)
 
 

@@ -26,11 +26,11 @@ from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.images import explain_to_owner
-from fedtrain.recipes.data.record_types import Record, UnusableRecord
+from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
 from fedtrain.recipes.data.values import join_context
-from fedtrain.recipes.prediction import rows
+from fedtrain.recipes.prediction import question, rows
 from fedtrain.recipes.prediction.models import load_recipe
-from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout
+from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout, format_prediction
 from fedtrain.recipes.prediction.predictor import Predictor
 from fedtrain.recipes.prediction.settings import read_settings
 from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
@@ -43,10 +43,11 @@ _MAX_NOTES = 10
 
 
 def parse_flags(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """Those of `fedtrain predict`, which checks them. MODEL is an export or a global model."""
+    """Those of `fedtrain predict`, which checks them. MODEL is an export or a global model, and
+    `file` is None for standard input."""
     parser = argparse.ArgumentParser(prog="fedtrain predict")
     parser.add_argument("model", type=Path)
-    parser.add_argument("file", type=Path)
+    parser.add_argument("file", type=lambda name: None if name == "-" else Path(name))
     parser.add_argument("--recipe-file", type=Path)
     for name in ("--base", "--text", "--label", "--encoding", "--system-prompt"):
         parser.add_argument(name)
@@ -70,7 +71,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
             tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary,
             remedies.for_command("predict"),
         ):
-            predict_file(load_predictor(flags, Path(temporary)), flags.file, out)
+            if flags.file is None:
+                text = question.read_question(flags.encoding)
+                flags.text = question.SOURCE  # It replaces the training's column.
+                answer_question(load_predictor(flags, Path(temporary)), text, out)
+            else:
+                predict_file(load_predictor(flags, Path(temporary)), flags.file, out)
     except BrokenPipeError:
         raise
     except (FedtrainError, ValueError, OSError) as error:
@@ -86,7 +92,10 @@ def load_predictor(flags: argparse.Namespace, temporary: Path) -> Predictor:
         export.export(flags.model, folder, base=flags.base)
     exported, bf16 = describe_export(folder, flags.recipe_file), has_fast_bf16()
     settings = read_settings(exported, flags)
-    rows.check_file(flags.file, catalog.find_reader(settings.recipe).layouts)
+    encoding = flags.encoding
+    if flags.file is not None:
+        rows.check_file(flags.file, catalog.find_reader(settings.recipe).layouts)
+        encoding = encoding or rows.inherit_encoding(flags.file, settings.encoding)
     recipe = load_recipe(exported, settings, flags.base, bf16=bf16)
     runner = ModelRunner(recipe, bf16=bf16)
     recipe.model.eval()
@@ -96,7 +105,7 @@ def load_predictor(flags: argparse.Namespace, temporary: Path) -> Predictor:
         settings,
         max_length=recipe.limit_length(settings.max_length),
         vocabulary_size=recipe.count_vocabulary(),
-        encoding=flags.encoding or rows.inherit_encoding(flags.file, settings.encoding),
+        encoding=encoding,
     )
     return Predictor(runner, options)
 
@@ -141,10 +150,31 @@ def predict_file(predictor: Predictor, path: Path, out: TextIO) -> None:
                 where = "" if record.whole else f"{record.location}: "
                 writer.write(record, [*(None for _ in own[1:]), where + explain_to_owner(case)])
         out.flush()
-    for line in case_reader.describe(reader.options.max_length):
+    counts = case_reader.counts
+    log(f"{counts.source}: predicted {counts.used:,} of {_count(counts.read, 'record')}")
+    for line in case_reader.list_notes(reader.options.max_length):
         log(line)
-    if not case_reader.counts.used:
+    if not counts.used:
         raise DataError("NoSamples", f"{path.name} has no usable record")
+
+
+@torch.no_grad()
+def answer_question(predictor: Predictor, text: str, out: TextIO) -> None:
+    """Write only the prediction for one text, and log the rest. Raises DataError if it has none."""
+    reader = predictor.encoder.reader
+    columns, (role, _) = rows.InputColumns(reader), reader.settings.info.main_roles
+    if context := " and ".join(map(columns.name, columns.context_roles)):
+        log(f"the training also read {context}, which you can add after an empty line")
+    case_reader = _CaseReader(predictor, columns, question.SOURCE)
+    case = case_reader.read(Record(location=Location(question.SOURCE), values={role: text}))
+    if isinstance(case, UnusableRecord):
+        raise DataError("NoSamples", f"{question.SOURCE}: {explain_to_owner(case)}")
+    [(prediction, *others)] = predictor.predict([case])
+    for line in case_reader.list_notes(reader.options.max_length):
+        log(line)
+    print(format_prediction(prediction), file=out, flush=True)
+    for name, value in zip(predictor.scorer.columns[1:], others, strict=True):
+        log(f"{name} {format_prediction(value)}")
 
 
 def _take_chunks(records: Iterable[Record], total: int) -> Iterator[list[Record]]:
@@ -199,9 +229,8 @@ class _CaseReader:
             self._unscored.skip(record.location, unscored)
         return case
 
-    def describe(self, max_length: int) -> Iterator[str]:
+    def list_notes(self, max_length: int) -> Iterator[str]:
         counts, predictor = self.counts, self._predictor
-        yield f"{counts.source}: predicted {counts.used:,} of {_count(counts.read, 'record')}"
         yield from (f"no prediction for {one}" for one in counts.list_causes(counts.skipped))
         yield from counts.list_causes(counts.remarks)
         if self._unknown > MAX_UNKNOWN_SHARE * self._tokens:
