@@ -3,33 +3,55 @@
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 from fedoperator.api.base import GlobalModel
+from fedoperator.api.training import Training
 from fedoperator.cli import private_scores, sdk
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import volumes
 from fedoperator.runtime import local_figures
+from fedoperator.verdicts import result
+
+RoundChoice = int | Literal["best"] | None
+"""The value of --round, which is None for the training's result."""
+
+_KEEP_HINT = "spec.keep.last and spec.keep.best set which models are kept"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredModel:
     """A model's folder on this machine, or on a claim below the training's folder `root`. A claim
-    without a `root` is one that trainings only read."""
+    without a `root` is one that trainings only read, and `may_be_pruned` is for a global model
+    that spec.keep no longer covers."""
 
     folder: str
     claim: str = ""
     root: str = ""
     digest: str | None = None
+    may_be_pruned: bool = False
 
 
-def locate_global(found: Source, number: int | None) -> StoredModel:
-    """The global model of round `number`, by default the latest. Raises UsageError."""
-    model = _select_model(found, number)
+def locate_global(found: Source, choice: RoundChoice) -> StoredModel:
+    """The global model of a round, by default the training's result. Raises UsageError."""
+    training = found.get_training()
+    return locate_model(found, training, select_model(found, training, choice))
+
+
+def locate_model(found: Source, training: Training, model: GlobalModel) -> StoredModel:
+    """Where one of the training's global models is stored. Raises UsageError."""
     if isinstance(found, LocalSource):
         return StoredModel(folder=str(_local_model_folder(found, model)), digest=model.digest)
-    claim, root = volumes.claim_name(found.get_training()), model.path.partition("/")[0]
-    return StoredModel(folder=model.folder, claim=claim, root=root, digest=model.digest)
+    is_old = model.round <= training.status.round - training.spec.keep.last
+    is_protected = any(best.round == model.round for best in result.list_protected(training))
+    return StoredModel(
+        folder=model.folder,
+        claim=volumes.claim_name(training),
+        root=model.path.partition("/")[0],
+        digest=model.digest,
+        may_be_pruned=is_old and not is_protected,
+    )
 
 
 def locate_adapted(found: Source, name: str, image: str | None) -> StoredModel:
@@ -109,7 +131,12 @@ def copy_from_claim(
     wanted = "." + (download.LINKS if mount.is_input else "")
     wanted += "" if with_weights else download.TOKENIZER
     with temporary_pod.start(found.server, pod) as execute:
-        download.copy_files(execute, f"{mount.path}/{model.folder}", [wanted], out)
+        try:
+            download.copy_files(execute, f"{mount.path}/{model.folder}", [wanted], out)
+        except UsageError as error:
+            if model.may_be_pruned:
+                raise UsageError(f"{error}; {_KEEP_HINT}") from error
+            raise
 
 
 def verify_model(folder: Path, digest: str | None, roster: Path | None = None) -> int:
@@ -119,29 +146,44 @@ def verify_model(folder: Path, digest: str | None, roster: Path | None = None) -
     return sdk.run("fedtrain.verify", str(folder), *flags)
 
 
-def _select_model(found: Source, number: int | None) -> GlobalModel:
-    training = found.get_training()
-    last = training.status.global_model
-    if last is None:
+def select_model(found: Source, training: Training, choice: RoundChoice) -> GlobalModel:
+    """The model that --round names. Raises UsageError."""
+    delivered, best = result.find_result(training), result.find_best(training)
+    if delivered is None:
         raise UsageError(f"{training.name} has no global model yet; wait for its first round")
-    if number is None or number == last.round:
-        return last
-    models = [r.status.global_model for r in found.list_rounds(training)]
-    chosen = next((m for m in models if m is not None and m.round == number), None)
-    if chosen is None:
-        available = ", ".join(str(m.round) for m in models if m is not None) or "none"
+    if choice is None:
+        return delivered.model
+    if choice == "best":
+        if best is None:
+            raise UsageError(f"--round best: {_explain_no_ranking(training)}")
+        choice = best.round
+    # The status still names the ranked models when spec.history has deleted their rounds.
+    status = training.status
+    ranked = [one.model for one in (*status.kept, status.best) if one is not None]
+    models = {model.round: model for model in (*ranked, status.global_model) if model is not None}
+    if choice not in models:
+        recorded = (record.status.global_model for record in found.list_rounds(training))
+        models |= {model.round: model for model in recorded if model is not None}
+    if choice not in models:
+        available = ", ".join(map(str, sorted(models)))
         raise UsageError(
-            f"--round: {training.name} has no model for round {number}; available rounds: "
-            f"{available}"
+            f"--round: {training.name} has no model for round {choice}; available rounds: "
+            f"{available}; {_KEEP_HINT}"
         )
-    return chosen
+    return models[choice]
+
+
+def _explain_no_ranking(training: Training) -> str:
+    return (
+        f"{training.name} has ranked no model; that needs an evaluation that reports "
+        "spec.keep.metric, and spec.keep.best or `result: Best`; name a round by its number"
+    )
 
 
 def _local_model_folder(found: LocalSource, model: GlobalModel) -> Path:
     folder = (found.folder.exchange / model.path).parent
     if not folder.is_dir():
         raise UsageError(
-            f"the model of round {model.round} is no longer in {found.given}; spec.keep.last "
-            "sets how many models are kept"
+            f"the model of round {model.round} is no longer in {found.given}; {_KEEP_HINT}"
         )
     return folder

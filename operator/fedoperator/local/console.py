@@ -1,5 +1,6 @@
 """The output of `fedtrain run`: a line for each event, and on a terminal progress bars."""
 
+import os
 import sys
 import threading
 import time
@@ -18,7 +19,13 @@ from fedoperator.api.site import ConsentState
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, join_first, seconds_between
-from fedoperator.report import activity, baselines_table, closing_table, scores_table
+from fedoperator.report import (
+    activity,
+    baselines_table,
+    closing_advice,
+    closing_table,
+    scores_table,
+)
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.plan import Event
@@ -28,6 +35,7 @@ from fedoperator.rounds.status import blockers
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import comparison, gain, gain_text, guarantee, main_metric, memorization
+from fedoperator.verdicts.result import find_result, focus_on_result
 from fedtrain.contract import (
     ANSWERS_FOLDER,
     Role,
@@ -293,10 +301,11 @@ def _keep_main(totals: Totals, score: str) -> Totals:
 
 
 def format_success(training: Training) -> str:
-    """The outcome, with all metrics unless a table of baselines follows."""
-    status, totals = training.status, Totals.from_training(training)
+    """The outcome, with all of the result's metrics unless a table of baselines follows."""
+    status, focused = training.status, focus_on_result(training)
+    totals = Totals.from_training(focused)
     totals = _keep_main(totals, status.score) if training.spec.baselines else totals
-    metrics = totals.format() + status.metrics_note
+    metrics = totals.format() + focused.status.metrics_note
     success = status_text.read_success(status)
     return _join(f"{success.outcome}: {success.details}", metrics)
 
@@ -304,33 +313,49 @@ def format_success(training: Training) -> str:
 def format_result(
     training: Training,
     exchange: Path,
-    last: FederatedRound | None = None,
+    record: FederatedRound | None = None,
     own: Sequence[str] = (),
     places: Sequence[str] = (),
 ) -> str:
-    """The closing lines of a successful run: metrics, duration, model and baselines. With
-    `rounds: 0`, they end with the participants' scores in the round `last`. `own` is from
+    """The closing lines of a successful run: metrics, duration, model and baselines. `record`
+    is the result's round, which has the scores of each participant. `own` is from
     `format_local_figures`, and `places` say where to find more."""
-    status, model = training.status, training.status.global_model
+    status, result = training.status, find_result(training)
     summary = _join(
         format_success(training), _format_elapsed(status.started_at, status.finished_at)
     )
-    location = [f"model: {exchange / model.path}", f"digest: {model.digest}"] if model else []
+    location = []
+    if result is not None:
+        path = format_path(exchange / result.model.path)
+        location += [f"model: {path}", f"digest: {result.model.digest}"]
     if training.spec.budget is not None and not own:
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
         location.append(f"metrics and errors stay private; read them in {files}")
-    scores = scores_table.format_lines(scores_table.tabulate(training, [last]))
+    scores = scores_table.format_lines(scores_table.tabulate(training, [record]))
     baselines = own or format_closing(training)
     caveats = guarantee.judge_training(training).explain()
-    repeats = memorization.format_lines(training, last)
+    repeats = memorization.format_lines(training, record)
     return "\n".join([summary, *location, *places, *baselines, *scores, *caveats, *repeats])
+
+
+def format_path(path: Path) -> str:
+    """On a terminal, the relative path if that is shorter. A log or a program gets the whole."""
+    if not sys.stdout.isatty():
+        return str(path)
+    try:
+        relative = os.path.relpath(path)
+    except FileNotFoundError:  # The working directory has been deleted.
+        return str(path)
+    if relative.startswith("-"):  # A command would take it for a flag.
+        relative = f"./{relative}"
+    return min(relative, str(path), key=len)
 
 
 def format_answers(training: Training, folder: RunDir) -> list[str]:
     """Where the participants that ran on this machine have sample answers, if any do."""
     own = training_folder(training.name, training.uid)
     paths = (folder.scratch(p.name) / own / p.name / ANSWERS_FOLDER for p in training.spec.parties)
-    found = [str(path) for path in paths if path.is_dir()]
+    found = [format_path(path) for path in paths if path.is_dir()]
     what = "sample answers"
     if training.spec.memorization is not None:
         what = "repeated passages and any sample answers"
@@ -354,10 +379,22 @@ def format_local_figures(
     return format_figures(training, found, source, lambda _, at: str(at))
 
 
-def format_details_hint(training: Training, name: str) -> list[str]:
-    """The command for what the closing table leaves out. `name` is quoted for a shell."""
-    has_table = training.spec.baselines or local_figures.has_figures(training.spec)
-    return [escape.line(f"all metrics and models: fedtrain describe {name}")] if has_table else []
+def format_hints(training: Training, name: str) -> list[str]:
+    """The commands for a better model, and for what the closing table leaves out. `name` is quoted
+    for a shell."""
+    hints = closing_advice.format_better_round(training, f"fedtrain export {name} OUT")
+    if training.spec.baselines or local_figures.has_figures(training.spec):
+        hints.append(escape.line(f"all metrics and models: fedtrain describe {name}"))
+    return hints
+
+
+def describe_compared_model(training: Training) -> list[str]:
+    """A sentence to put before the baselines, unless they are about the result."""
+    baselines, result = training.status.baselines, training.status.result
+    if baselines is None or result is None or baselines.round in (None, 0, result.round):
+        return []
+    compared = f"the last model (round {baselines.round})"
+    return [f"The comparison below is for {compared}, not for the result (round {result.round})."]
 
 
 def format_closing(training: Training) -> list[str]:
@@ -367,7 +404,8 @@ def format_closing(training: Training) -> list[str]:
         return format_baselines(training)
     table = closing_table.format_table(rows, baselines_table.list_columns(training), gains, metric)
     notes = map(escape.line, baselines_table.list_caveats(training, baselines_table.TERMINAL_ROWS))
-    return [*table, *notes, *closing_table.format_verdict(gains, metric)]
+    verdict = closing_table.format_verdict(gains, metric)
+    return [*describe_compared_model(training), *table, *notes, *verdict]
 
 
 def format_closing_figures(

@@ -8,6 +8,7 @@ from fedoperator.common.errors import UnusableFileError, UsageError
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.model.continuation import FIELD
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.verdicts.result import find_result
 
 
 def pin(training: Training, out: RunDir) -> Training:
@@ -19,8 +20,8 @@ def pin(training: Training, out: RunDir) -> Training:
     folder, earlier = _read_folder(wanted) if "/" in wanted else _find_beside(out, wanted)
     if (problem := continuation.find_problem(training.spec, earlier)) is not None:
         raise UsageError(problem.message)
-    model = earlier.status.global_model
-    if model is not None and not os.path.exists(file := folder.exchange / model.path):
+    result = find_result(earlier)
+    if result is not None and not os.path.exists(file := folder.exchange / result.model.path):
         raise UsageError(f"{FIELD}: the final model of {earlier.name} is gone; restore {file}")
     return continuation.pin(training, earlier, str(folder.root))
 

@@ -51,6 +51,7 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.verdicts import by_label
+from fedoperator.verdicts.result import focus_on_result
 from fedtrain.contract import OUTPUT_RECEIPT_FILE, Role
 
 RESUME_HINT = "rerun the same command to resume"
@@ -424,16 +425,17 @@ class Runner:
                 self._executor.drain(_DRAIN_SECONDS)
         if status.phase == "Succeeded":
             self._console.close()
-            last = self._get_round(status.round)
             training, folder = self._training, self._run_dir
+            record = self._get_round(status.result.round if status.result else status.round)
             own = console.format_local_figures(training, folder, is_short=True)
             places = console.format_answers(training, folder)
             if status.output is not None:
                 volume = self._executor.machine.locate_output(status.output.claim_name)
                 places.append(_describe_output(training, volume / status.output.path))
-            places += console.format_details_hint(training, shlex.quote(str(folder.root)))
-            result = console.format_result(training, folder.exchange, last, own, places)
-            if untested := by_label.describe_untested(status.label_scores):
+            places += console.format_hints(training, shlex.quote(console.format_path(folder.root)))
+            result = console.format_result(training, folder.exchange, record, own, places)
+            label_scores = focus_on_result(training).status.label_scores
+            if untested := by_label.describe_untested(label_scores):
                 self._console.warn(f"warning: {untested}")
             self._console.print_result(result)
             return 0
@@ -481,6 +483,7 @@ def _describe_output(training: Training, folder: Path) -> str:
         is_there = json.loads((folder / OUTPUT_RECEIPT_FILE).read_bytes())["uid"] == training.uid
     except (OSError, ValueError, KeyError, TypeError):
         is_there = False
+    shown = console.format_path(folder)
     if is_there:
-        return f"output: {folder}"
-    return f"the output was written earlier, and is not in {folder}; use `fedtrain export`"
+        return f"output: {shown}"
+    return f"the output was written earlier, and is not in {shown}; use `fedtrain export`"

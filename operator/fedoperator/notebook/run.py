@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import TrainingStatus
+from fedoperator.api.status import Result, TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.training_reader import Source
 from fedoperator.common.errors import UsageError
@@ -22,6 +22,7 @@ from fedoperator.notebook.rounds import Round
 from fedoperator.report import activity
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import gain, gain_text, guarantee
+from fedoperator.verdicts.result import find_result, focus_on_result
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -73,6 +74,11 @@ class Run(abc.ABC):
         """The current status, including `phase`, `round`, `metrics` and `global_model`."""
         return self._get_training().status
 
+    @property
+    def result(self) -> Result | None:
+        """The `round` and `metrics` of the model that `model()` loads, or None if there is none."""
+        return find_result(self._get_training())
+
     def wait(self) -> Self:
         """Block until the training ends and return this run. Raises `Failed` unless it succeeds."""
         for _ in self:
@@ -80,12 +86,15 @@ class Run(abc.ABC):
         return self
 
     def model(self, exchange: str | Path | None = None) -> StateDict:
-        """Load the latest global model. Raises `Refused` if there is none or it cannot be read.
+        """Load the latest global model, or the best with `result="Best"`.
+
+        Raises `Refused` if there is none or it cannot be read.
 
         Args:
             exchange: Where the exchange volume is mounted; required for a training on a cluster.
         """
-        return self._load_model(self.status.global_model, exchange)
+        result = self.result
+        return self._load_model(result.model if result else None, exchange)
 
     def plot(self, *metrics: str, ax: "Axes | None" = None) -> "list[Axes]":
         """Plot metrics by round, with lines for global models and dots for participants.
@@ -132,7 +141,7 @@ class Run(abc.ABC):
             raise UsageError(f"{self.name} has no global model yet; wait for its first round")
         path = self._model_path(model, exchange)
         if not path.exists():
-            remedy = "spec.keep.last sets how many rounds models are kept"
+            remedy = "spec.keep.last and spec.keep.best set which models are kept"
             raise UsageError(f"the model of round {model.round} is not at {path}; {remedy}")
         return models.read(path)
 
@@ -156,7 +165,8 @@ class Run(abc.ABC):
         caveats = guarantee.judge_training(training).explain()
         rounds = table(self.name, training.status, self.rounds)
         now = self._render_activity(training)
-        return rounds + now + html.paragraphs(caveats) + self._render_verdicts(training)
+        notes = [*_describe_result(training), *caveats, *console.describe_compared_model(training)]
+        return rounds + now + html.paragraphs(notes) + self._render_verdicts(training)
 
     def _render_activity(self, training: Training) -> str:
         if training.status.terminal or not self._source.is_active:
@@ -172,6 +182,16 @@ class Run(abc.ABC):
 
     def _render_verdicts(self, training: Training) -> str:
         return render_gains(gain.judge_training(training))
+
+
+def _describe_result(training: Training) -> list[str]:
+    result = find_result(training)
+    if result is None or training.status.phase != "Succeeded":
+        return []
+    sentence = f"The result is the model of round {result.round}"
+    if result.metrics:
+        sentence += f": {Totals.from_training(focus_on_result(training)).format(', ')}"
+    return [f"{sentence}."]
 
 
 def render_gains(gains: gain.Gains, *remarks: str) -> str:

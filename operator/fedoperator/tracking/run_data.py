@@ -19,7 +19,9 @@ from fedoperator.api.validation import immutability
 from fedoperator.common.formatting import seconds_between, truncate
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.scores import evaluation
+from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import guarantee
+from fedoperator.verdicts.result import find_result, focus_on_result
 from fedtrain import contract
 
 MAX_PARTICIPANTS = 64
@@ -201,7 +203,9 @@ def _flatten(name: str, value: Any) -> Iterator[tuple[str, str]]:
 
 def _tags(training: Training) -> dict[str, str]:
     status = training.status
-    model, caveat = status.global_model, guarantee.judge_training(training).caveat
+    result, caveat = find_result(training), guarantee.judge_training(training).caveat
+    model = result.model if result else None
+    totals = Totals.from_training(focus_on_result(training))
     return {
         "uid": training.uid,
         "training": f"{training.namespace}/{training.name}",
@@ -214,6 +218,7 @@ def _tags(training: Training) -> dict[str, str]:
         "model.round": str(model.round) if model else "",
         "model.digest": model.digest if model else "",
         "model.path": model.path if model else "",
+        "model.metrics": totals.format(", ") if result and result.metrics else "",
         "model.base": (model.base_model or "") if model else "",
     } | ({"epsilon.caveat": caveat} if caveat else {})
 

@@ -24,6 +24,10 @@ The output has the same rows and columns, followed by the prediction, a classifi
 and the reason if a row has no prediction. It is CSV for a table, and JSON Lines otherwise. If FILE
 has the true labels or answers, the scores are printed to standard error.
 
+If FILE is -, all of standard input is one question or text, and the output is only its answer:
+
+  echo "Why was I charged twice?" | fedtrain predict out -
+
 The columns, lengths and system prompt are those of the training. You need the options for them
 only if FILE differs, or for an export from a version before 0.4.0."""
 
@@ -39,7 +43,8 @@ def add_parser(commands: parsing.Commands) -> None:
     )
     add = parser.add_argument
     add("folder", metavar="MODEL", help="an export, or any DIR that `fedtrain export` takes")
-    add("file", metavar="FILE", type=Path, help="records to predict for")
+    add("file", metavar="FILE", type=Path, help="records to predict for, or - for one question")
+    export.add_round_flag(parser)
     add("--text", metavar="COLUMN", help="column with the text or the prompt")
     add("--label", metavar="COLUMN", help="column with the true labels, spans or answer, if any")
     add(
@@ -95,14 +100,24 @@ def _parse_tokens(text: str) -> int:
 
 
 def run(options: argparse.Namespace) -> int:
-    if not os.path.isfile(options.file):
-        raise UsageError(f"{str(options.file)!r} is not a file; name one, such as new.csv")
+    _check_input(options)
     if missing := installation.describe_missing("predict", *installation.RECIPE_MODULES):
         raise UsageError(missing)
-    if options.adapted is None and _is_export(given := Path(options.folder)):
+    needs_training = options.adapted is not None or options.round is not None
+    if not needs_training and _is_export(given := Path(options.folder)):
         _refuse_participant(options)
         return _predict(given, options, options.base)
     return export.run(options, _predict_with_global_model)
+
+
+def _check_input(options: argparse.Namespace) -> None:
+    if str(options.file) == "-":
+        if options.text or options.label or options.column:
+            remedy = "omit --text, --label and --column, or name a file"
+            raise UsageError(f"standard input is one question, which has no columns; {remedy}")
+    elif not os.path.isfile(options.file):
+        remedy = "name one, such as new.csv, or - to read a question from standard input"
+        raise UsageError(f"{str(options.file)!r} is not a file; {remedy}")
 
 
 def _is_export(folder: Path) -> bool:

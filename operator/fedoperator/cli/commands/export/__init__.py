@@ -13,14 +13,18 @@ import yaml
 
 from fedoperator.api.training import Training
 from fedoperator.cli import base_download, model_download, parsing, sdk
+from fedoperator.cli.model_download import RoundChoice
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.report import closing_advice
 from fedoperator.rounds.model import card_facts
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
+from fedoperator.rounds.scores.totals import Totals
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.results import final_models
+from fedoperator.verdicts.result import describe_unranked, focus_on_result
 from fedtrain.cards import model_card, recipe_file
 from fedtrain.common import installation
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, TrainingFacts
@@ -70,16 +74,30 @@ def add_parser(commands: parsing.Commands) -> None:
         "agent, one of a site's results, or a training's name on the cluster",
     )
     export.add_argument("out", metavar="OUT", type=Path, help="output directory, created if needed")
-    export.add_argument(
-        "--round",
-        metavar="N",
-        type=parsing.parse_count,
-        help="export this round's model (default: the latest)",
-    )
+    add_round_flag(export)
     add_options(export)
     parsing.add_image_flag(export)
     parsing.add_cluster_flags(export)
     export.set_defaults(act=run)
+
+
+def add_round_flag(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--round",
+        metavar="N",
+        type=_parse_round,
+        help="use the model of this round, or `best` for the one that keep.metric or stop ranks "
+        "first (default: the latest, or the best with `result: Best`)",
+    )
+
+
+def _parse_round(text: str) -> RoundChoice:
+    if text == "best":
+        return "best"
+    try:
+        return parsing.parse_count(text)
+    except argparse.ArgumentTypeError as error:
+        raise argparse.ArgumentTypeError(f"{error} or `best`") from error
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -115,45 +133,43 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, use: Use | None = None) -> int:
     """Export the model that `options.folder` names, or pass it to `use` instead."""
     use = use or export
-    given, number = Path(options.folder), vars(options).get("round")
+    given, choice = Path(options.folder), vars(options).get("round")
     if not os.path.isdir(given) and training_reader.is_training_name(options.folder):
         try:
             source = training_reader.resolve(options.folder, options)
             source.get_training()
         except UsageError as error:
             raise UsageError(f"{given} is not a directory, and {error}") from error
-        return export_training(source, options, number, use)
-    if options.adapted is not None or number is not None:
-        if not training_reader.is_run_dir(options.folder):
-            flag = "--round" if options.adapted is None else "--adapted"
-            raise UsageError(f"{flag}: {given} is not a run directory; omit the flag")
+        return export_training(source, options, choice, use)
+    if training_reader.is_run_dir(options.folder):
         source = training_reader.resolve(options.folder, options)
-        return export_training(source, options, number, use)
+        return export_training(source, options, choice, use)
+    if options.adapted is not None or choice is not None:
+        flag = "--round" if options.adapted is None else "--adapted"
+        raise UsageError(f"{flag}: {given} is not a run directory; omit the flag")
     if (found := final_models.find_result(given)) is not None:
         return use(_locate_result(found, options), options)
     folder = model_folder(given)
-    if folder == given:
-        return use(Located(folder), options)
-    run_dir = RunDir(given)
-    if (training := run_dir.read_training()) is not None:
-        _warn_if_unfinished(training)
-    settings = RecipeSettings.from_training(training) if training else None
-    base = _find_base(run_dir, folder, options)
-    return use(Located(folder, training, base, settings, training), options)
+    base = None if folder == given else _find_base(RunDir(given), folder, options)
+    return use(Located(folder, base=base), options)
 
 
 def export_training(
-    found: Source, options: argparse.Namespace, number: int | None = None, use: Use | None = None
+    found: Source, options: argparse.Namespace, choice: RoundChoice = None, use: Use | None = None
 ) -> int:
-    """Export the model of round `number`, by default the latest, and return the exit code."""
+    """Export a round's model, by default the training's result, and return the exit code."""
     _check_packages(options)
     use = use or export
     training = found.get_training()
     if options.adapted is None:
-        model = model_download.locate_global(found, number)
-        if number is None:
-            _warn_if_unfinished(training)
-    elif number is None:
+        selected = model_download.select_model(found, training, choice)
+        model = model_download.locate_model(found, training, selected)
+        notes = [_describe_model(found, training, selected.round)]
+        if choice is None:
+            notes += _list_caveats(training, selected.round)
+        for note in notes:
+            print(escape.line(note), file=sys.stderr)
+    elif choice is None:
         model = model_download.locate_adapted(found, options.adapted, options.image)
     else:
         raise UsageError("--round: only the last model is adapted; omit --round or --adapted")
@@ -173,13 +189,30 @@ def export_training(
         return use(Located(folder, origin, base, settings, training), options)
 
 
-def _warn_if_unfinished(training: Training) -> None:
-    """Say which model is the latest, if it is not the result of a successful training."""
-    latest = training.status.global_model
-    if latest is not None and training.without_output().status.phase != "Succeeded":
-        which = f"the model of round {latest.round}" if latest.round else "its initial model"
+def _describe_model(found: Source, training: Training, number: int) -> str:
+    """Name the round of a model, with its own scores if they are still known."""
+    focused, scores = focus_on_result(training), ""
+    if focused.status.evaluated_round == number:
+        scores = Totals.from_training(focused).format()
+    elif (record := found.get_round(training, number)) is not None:
+        scores = Totals.from_round(record.status).format()
+    return _name_model(number, scores)
+
+
+def _name_model(number: int, scores: str = "") -> str:
+    return ": ".join(filter(None, [f"using the model of round {number}", scores]))
+
+
+def _list_caveats(training: Training, number: int) -> list[str]:
+    """Why the result, which is of the round `number`, may not be the model that one wants."""
+    caveats = []
+    if training.without_output().status.phase != "Succeeded":
+        which = f"the model of round {number}" if number else "its initial model"
         state = "has failed" if training.status.phase == "Failed" else "has not finished"
-        print(escape.line(f"warning: {training.name} {state}, so this is {which}"), file=sys.stderr)
+        caveats.append(f"warning: {training.name} {state}, so this is {which}")
+    if unranked := describe_unranked(training):
+        caveats.append(f"warning: {unranked}")
+    return caveats + closing_advice.format_better_round(training)
 
 
 def _needs_base(model: Path, options: argparse.Namespace) -> bool:
@@ -225,6 +258,7 @@ def _locate_result(folder: Path, options: argparse.Namespace) -> Located:
     """A site's result without the site's own figures, so that its export can be passed on."""
     result, model = final_models.read_result(folder), model_folder(folder)
     base = final_models.find_base(folder, result) if _needs_base(model, options) else None
+    print(_name_model(result.round), file=sys.stderr)
     return Located(model, result.origin, base, result.recipe)
 
 
@@ -268,15 +302,17 @@ def model_folder(given: Path) -> Path:
 
 
 def last_model(given: Path) -> Path:
-    """The latest model's directory if `given` is a run directory, the received model if it is a
+    """The result's directory if `given` is a run directory, the received model if it is a
     site's result or folder, and otherwise `given` itself."""
     if (result := final_models.find_result(given)) is not None:
         return result / final_models.RECEIVED
+    # This needs no training.yaml, which a copy of a run may lack.
     status = given / "status.yaml"
     try:
         if not status.exists():
             return given
-        model: str = yaml.safe_load(status.read_text())["globalModel"]["path"]
+        stored = yaml.safe_load(status.read_text())
+        model = stored["result"]["model"] if "result" in stored else stored["globalModel"]
+        return Path(given, "exchange", model["path"]).parent
     except (OSError, ValueError, yaml.YAMLError, KeyError, TypeError) as error:
         raise UsageError(f"{given}: status.yaml has no global model yet") from error
-    return Path(given, "exchange", model).parent

@@ -46,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
     def format_end(training: Training) -> list[str]:
         with output.waiting("reading the participants' scores"):
             own = private_scores.format_scores(found, training, options, is_short=True)
-        hint = console.format_details_hint(training, name)
+        hint = console.format_hints(training, name)
         repeats = memorization.format_lines(training, None)
         return [*hint, *(own or console.format_closing(training)), *repeats]
 

@@ -12,6 +12,7 @@ from fedoperator.local.console import Console
 from fedoperator.report import scores_table
 from fedoperator.report.sites_table import SiteView
 from fedoperator.verdicts import guarantee
+from fedoperator.verdicts.result import find_result
 
 _MAX_EARLIER_ROUNDS = 10
 """Maximum number of earlier rounds that `fedtrain watch` prints when it starts."""
@@ -80,7 +81,8 @@ class ProgressPrinter:
             self._console.warn(f"{status.phase}: {status.reason}: {status.message}")
         elif status.phase == "Succeeded":
             self._console.print_result(console.format_success(training))
-            if (model := status.global_model) is not None:
+            if (result := find_result(training)) is not None:
+                model = result.model
                 for line in (f"model: {model.path} on the exchange", f"digest: {model.digest}"):
                     self._console.print_result(escape.line(line))
             if training.spec.only_evaluates:
