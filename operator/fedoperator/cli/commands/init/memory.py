@@ -59,7 +59,7 @@ def estimate_worker(size: ModelSize, tuning: Mapping[str, Any]) -> int:
     if recipe.get("freezeBase"):
         return _LIBRARIES + weights
     # For each token, a layer keeps about as many values as its matrices have rows.
-    activations = weights * recipe.get("maxLength", 512) / size.width
+    activations: float = weights * recipe.get("maxLength", 512) / size.width
     copies = 1 if "adapters" in tuning else 4  # with the gradient and AdamW's two moments
     images = _IMAGES if recipe.get("images") else 0
     return round(_LIBRARIES + copies * weights + activations + images)
