@@ -18,7 +18,8 @@ that trains on them, to find out whether federating is worth it:
   fedtrain predict out new.csv > routed.csv
 
 Several files, or a folder of them, need the same columns. Each becomes a participant, unless you
-add --split-by or --participants. With --participants 1, you get the pooled baseline.
+add --split-by or --participants. With --participants 1, you get the pooled baseline; give it the
+same --epochs as the federation.
 
 The columns choose the recipe: --text and --label classify, --prompt and --completion generate
 text, and --text and --spans find entities. A CoNLL file needs no flag, and neither do columns with

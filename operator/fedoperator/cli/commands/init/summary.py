@@ -49,6 +49,8 @@ def describe(
         yield guarantee.REHEARSED
     else:
         yield from _describe_length(result, choices, preview)
+    if len(result.shares) == 1:
+        yield "To compare this pooled baseline with a federation, give both the same --epochs."
     yield from _describe_check(result, choices)
     yield _describe_memory(choices.memory)
     yield from _list_commands(result, choices, manifest)
