@@ -5,6 +5,7 @@ import pytest
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound, RoundSpec
 from fedoperator.api.round_status import RoundStatus
+from fedoperator.cli import metric_columns
 from fedoperator.cli.commands import diff
 
 
@@ -34,7 +35,7 @@ def test_models_are_compared_by_digests_of_one_algorithm(
 def test_it_says_when_a_mean_stands_beside_a_total_over_all_records(capsys) -> None:
     record = a_side("blake3:12").rounds[1].with_status(metrics={"f1": 0.5, "loss": 1.0})
     sides = [diff.Side({}, {1: one}) for one in (record, record.with_status(from_counts=["f1"]))]
-    diff._print_bases(sides, ["f1", "loss"])
+    metric_columns.print_notes(["f1", "loss"], *(side.rounds.values() for side in sides))
     assert capsys.readouterr().out.splitlines() == [
         "f1: mean over participants in the first, over all records in the second",
         "loss: mean over participants",

@@ -267,3 +267,10 @@ def test_a_page_holds_only_the_last_rounds() -> None:
     found = read(a_training(), records)
     assert found.figures["trained"][0] == 3
     assert "Not shown: 2 earlier rounds" in found.words
+
+
+def test_the_curves_of_the_main_metric_and_the_loss_precede_the_answers() -> None:
+    record = a_round(1, accepted("north"), metrics={"accuracy": 0.5, "chrf": 60, "loss": 1})
+    ids = [given.get("id") or "" for _, given in read(a_training(), [record]).elements]
+    order = [one for one in ids if one.startswith("plot-") or one == "answers"]
+    assert order == ["plot-model-chrf", "plot-model-loss", "answers", "plot-model-accuracy"]

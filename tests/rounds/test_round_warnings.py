@@ -8,6 +8,7 @@ import pytest
 from fedoperator.api.round_status import AggregationStats, Range, RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.cli.commands import describe
+from fedoperator.local import console
 from fedoperator.rounds.status import round_warnings
 from fedtrain.contract import Role
 from fedtrain.sealing import fixed_point
@@ -104,3 +105,24 @@ def test_only_the_fixed_reason_of_a_wrong_reference_is_passed_on(warning):
     assert {(p.state, p.reason) for p in status.participants} == {("Accepted", "".join(expected))}
     lines = describe.summarize(cluster.training, list(cluster.rounds.values()), "", "", False)
     assert sum("reference model" in line for line in lines) == len(expected)
+
+
+@pytest.mark.parametrize(
+    ("evaluators", "samples", "by", "is_unweighted", "warnings"),
+    [
+        (2, 1, "Samples", True, 1),
+        (2, 1, "Uniform", True, 0),
+        (2, 9, "Samples", False, 0),
+        (1, 1, "Samples", False, 0),
+    ],
+)
+def test_a_mean_without_samples_is_called_unweighted(
+    evaluators: int, samples: int, by: str, is_unweighted: bool, warnings: int
+) -> None:
+    cluster = a_cluster(evaluators, rounds=3, evaluation={}, weight={"by": by}).settle()
+    while tasks := cluster.active_tasks():
+        for task in tasks:
+            cluster.succeed(task, **({"samples": samples} if task.role is Role.EVALUATE else {}))
+        cluster.settle()
+    assert ("unweighted" in console.format_round(cluster.round(3), 3)) == is_unweighted
+    assert sum(event.reason == "MeanUnweighted" for event in cluster.events) == warnings

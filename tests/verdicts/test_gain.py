@@ -204,3 +204,15 @@ def test_a_dpo_model_that_ties_with_its_reference_has_no_accuracy(margin, is_sco
     training = training.replace(status=training.status.replace(baselines=baselines))
     assert ("rewards/accuracies" in gain.list_measured(training)["a"].initial) == is_score
     assert ("rewards/accuracies" in Measured(**models).initial) == is_score, "as sites build it"
+
+
+@pytest.mark.parametrize(
+    ("count", "headline"),
+    [
+        (2, "Too close to tell on 41 test records"),
+        (12, "Too close to tell for each participant; all together: gained"),
+    ],
+)
+def test_uncertain_leads_do_not_read_as_no_gain(count: int, headline: str) -> None:
+    rows = {f"p{n}": scored(20 + n, alone=10, together=13) for n in range(count)}
+    assert gain_text.summarize(gain.judge_all(rows, None)) == headline

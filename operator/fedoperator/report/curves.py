@@ -84,6 +84,12 @@ def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tupl
     return [c for c in found if not c.is_empty], max(0, len(names) - MAX_METRICS)
 
 
+def select_main(found: Sequence[Curve]) -> list[Curve]:
+    """The main metric's plot and that of a loss. Without another loss, the next plot stands in."""
+    losses = [one for one in found[1:] if main_metric.is_loss(one.key)]
+    return [*found[:1], *(losses or found[1:])[:1]]
+
+
 def update_curves(records: Sequence[FederatedRound]) -> list[Curve]:
     """Plots of update norms and cosines, where recorded. Large rounds record only their range."""
     wanted = (

@@ -1,4 +1,4 @@
-"""Writes a training's report: first the answers, then sites and plots, and last the details."""
+"""Writes a training's report: its state, curves, answers and sites, and last the details."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -22,6 +22,7 @@ from fedoperator.report.markup import Raw, element
 from fedoperator.report.page_data import ReportData
 from fedoperator.report.sites_table import SiteView
 from fedoperator.verdicts import by_label
+from fedoperator.verdicts.result import focus_on_result
 
 _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 _FEW_PARTICIPANTS = 12
@@ -52,8 +53,13 @@ def render(
     buttons = Raw(forms.render_suspend(live, training)) if live and is_active else None
     badge = state.render_badge(training, is_active=is_active)
     parts = list(_list_sections(figures, sites, sites_error, is_active))
+    if training.spec.only_evaluates:
+        heading, scores = "Scores", sections.render_scores(figures)
+    else:
+        heading, scores = "Round by round", plots.render_progress(figures)
     body = [
         state.render(figures, steps, buttons, is_active=is_active),
+        widgets.section("good", heading, scores),
         _render_answers(figures),
         *(widgets.section(key, title, inside) for key, title, inside in parts),
         element("div", id="tip", role="status", hidden=True, data_keep=True),
@@ -65,7 +71,7 @@ def render(
         body=markup.join(body, "\n"),
         footer=f"{training.namespace}/{training.name}, uid {training.uid}, "
         f"generation {training.generation}.",
-        navigation={"state": "Summary", "privacy": "Protection"}
+        navigation={"state": "Summary", "good": heading, "privacy": "Protection"}
         | {key: title for key, title, _ in parts},
         scripts=_SCRIPTS,
         styles=["page.css"],
@@ -77,7 +83,7 @@ def _render_answers(figures: ReportData) -> Raw:
     training = figures.training
     cards = [result.render(training)]
     if not training.spec.only_evaluates:
-        cards += [gain.render(training), presence.render(figures)]
+        cards += [gain.render(focus_on_result(training)), presence.render(figures)]
     return element("div", *cards, protection.render(training), id="answers")
 
 
@@ -96,14 +102,11 @@ def _list_sections(
         yield "sites", "Sites", table
     elif sites_error:
         yield "sites", "Sites", widgets.notice(widgets.prose(sites_error), tone="warn")
-    if training.spec.only_evaluates:
-        yield "good", "Scores", sections.render_scores(figures)
-    else:
-        yield "good", "Round by round", plots.render_progress(figures)
     is_small = len(training.spec.participants) <= _FEW_PARTICIPANTS
+    label_scores = focus_on_result(training).status.label_scores
     opened = {
         "who": is_small,
-        "labels": bool(by_label.describe_untested(training.status.label_scores)),
+        "labels": bool(by_label.describe_untested(label_scores)),
     }
     folds = [
         markup.collapsible(title, inside, key=key, is_open=opened.get(key, False))
@@ -115,7 +118,7 @@ def _list_sections(
 
 def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
     has_rounds = figures.records and not figures.training.spec.only_evaluates
-    yield "labels", by_label.TITLE, sections.render_labels(figures.training.status)
+    yield "labels", by_label.TITLE, sections.render_labels(focus_on_result(figures.training).status)
     if has_rounds and figures.trained:
         yield "who", "Participants", sections.render_participants(figures)
         yield "dropped", "Dropouts and retries", sections.render_dropouts(figures)

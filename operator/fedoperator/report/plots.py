@@ -11,7 +11,6 @@ from fedoperator.report.page_data import ReportData
 
 _MAX_COLUMNS = 8
 """With more participants than this, a table shows only the minimum and maximum."""
-_MAIN_PLOTS = 2
 _NO_SCRIPT = element("noscript", markup.note("The plots need JavaScript; the tables do not."))
 
 # A refresh of the live page leaves the elements with data-keep to the scripts that fill them.
@@ -36,10 +35,10 @@ ready and shows the training time measured by the process, excluding startup.</p
 
 
 def render_progress(figures: ReportData) -> Raw:
-    """The plots that everybody sees: the main metrics, and the privacy budget."""
+    """The plots that everybody sees: the main metric, the loss, and the privacy budget."""
     if not figures.records:
         return markup.note("No round has started yet.")
-    plots = _render_plots([*figures.curves[:_MAIN_PLOTS], *figures.budget], figures)
+    plots = _render_plots([*curves.select_main(figures.curves), *figures.budget], figures)
     if plots:
         return markup.join([plots, _NO_SCRIPT])
     is_private = result.keeps_scores_private(figures.training)
@@ -49,7 +48,8 @@ def render_progress(figures: ReportData) -> Raw:
 def render_other_metrics(figures: ReportData) -> Raw:
     left_out = figures.omitted_metrics
     more = f"Showing the first {curves.MAX_METRICS} metrics; {left_out} more are omitted."
-    plots = _render_plots(figures.curves[_MAIN_PLOTS:], figures)
+    main = curves.select_main(figures.curves)
+    plots = _render_plots([one for one in figures.curves if one not in main], figures)
     return markup.join([plots, markup.note(more if left_out else "")])
 
 

@@ -22,13 +22,16 @@ class ScoresTable:
     notes: list[str]
 
 
-def tabulate(training: Training, records: Sequence[FederatedRound | None]) -> ScoresTable | None:
-    """The table, or None if the training has rounds or its evaluation has not begun."""
+def tabulate(
+    training: Training, records: Sequence[FederatedRound | None], names: Sequence[str] = ()
+) -> ScoresTable | None:
+    """The table of all metrics or those in `names`, or None if the training has rounds or its
+    evaluation has not begun."""
     spec = training.spec
     tasks = [task for record in records if record for task in record.status.evaluation]
     if not spec.only_evaluates or not tasks:
         return None
-    names = sorted({name for task in tasks for name in drop_memorization(task.metrics)})
+    names = names or sorted({name for task in tasks for name in drop_memorization(task.metrics)})
     rows = [
         (task.name, str(task.samples or "-"), *(format_score(task.metrics.get(n)) for n in names))
         for task in tasks

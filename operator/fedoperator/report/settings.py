@@ -8,6 +8,7 @@ from fedoperator.common.formatting import format_bytes, format_duration
 from fedoperator.report import markup, origin, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
 from fedoperator.report.page_data import ReportData
+from fedoperator.verdicts.result import focus_on_result
 
 _MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
@@ -15,7 +16,7 @@ _MAX_PARAMETERS = 12
 
 def render(figures: ReportData) -> Raw:
     training = figures.training
-    facts = [*_list_models(training)]
+    facts = [*_list_models(focus_on_result(training))]
     if not training.spec.only_evaluates:
         facts += [
             ("Updates", _describe_updates(figures)),

@@ -49,6 +49,13 @@ def summarize(gains: Gains, over: str = "") -> str:
     elif all(one.rival == "initial" for one in found):
         counted = []
         text = f"Not clearly better than before training for {pluralize(len(found), 'participant')}"
+    elif all(one.verdict is Verdict.TOO_CLOSE for one in found):
+        counted = list(found)
+        text = "Too close to tell" + (f" who gained{over}" if over else "")
+        if gains.overall and gains.overall.verdict is not Verdict.TOO_CLOSE:
+            return f"{text} for each participant; {ALL}: {name_verdict(gains.overall)}"
+        if gains.overall and gains.overall.records:
+            text += f" on {gains.overall.records:,} test records"
     else:
         counted = [one for one in found if one.verdict is Verdict.GAINED]
         text = f"{len(counted)} of {pluralize(len(found), 'participant')} gained{over}"

@@ -74,6 +74,16 @@ def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
     return sorted({name for model in models for name in drop_memorization(model)}, key=find_place)
 
 
+def select_main_and_loss(ranked: Sequence[str]) -> list[str]:
+    """Of the result of `rank`, the names that a short view shows."""
+    losses = [name for name in ranked if is_loss(name)]
+    return list(dict.fromkeys([*ranked[:1], *losses[:1]]))
+
+
+def is_loss(name: str) -> bool:
+    return "loss" in normalize(name).split("_")
+
+
 def is_weak(name: str, models: Sequence[Mapping[str, float]]) -> bool:
     """Whether a metric is an accuracy of single tokens, or one that is rare for all models."""
     words = normalize(name)

@@ -1,6 +1,6 @@
 """Says what `evaluation.memorization` has found at all participants together, and at each."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
@@ -32,22 +32,29 @@ def _collect_metrics(training: Training) -> dict[int, dict[str, float]]:
     return found
 
 
+def describe_check(metrics: Mapping[str, float]) -> str:
+    """What the check has found in the model with these totals, or "" if it was not checked."""
+    if not all(name in metrics for name in BY_ROUND):
+        return ""
+    checked, records, repeated, auc, unfit = (metrics[name] for name in BY_ROUND)
+    text = (
+        f"{describe_repeats(repeated, records)} "
+        f"at {pluralize(int(checked), 'participant')}, mean AUC {auc:.2f}"
+    )
+    return f"{text}, but unfit at {unfit:.0f}" if unfit else text
+
+
 def describe_rounds(training: Training) -> list[str]:
     """A line for each of the last checked models, and for status.result."""
     lines = {}
     for number, metrics in sorted(_collect_metrics(training).items()):
-        if not all(name in metrics for name in BY_ROUND):
-            continue
-        checked, records, repeated, auc, unfit = (metrics[name] for name in BY_ROUND)
-        line = (
-            f"round {number}: {describe_repeats(repeated, records)} "
-            f"at {pluralize(int(checked), 'participant')}, mean AUC {auc:.2f}"
-        )
-        lines[number] = f"{line}, but unfit at {unfit:.0f}" if unfit else line
+        if check := describe_check(metrics):
+            lines[number] = f"round {number}: {check}"
     shown = list(lines)[-_MOST_LINES:]
-    if training.status.result is not None:
-        shown.append(training.status.result.round)
-    return [line for number, line in lines.items() if number in shown]
+    if (result := training.status.result) is not None and result.round in lines:
+        # It comes last, because `format_lines` continues with its participants.
+        shown = [number for number in shown if number != result.round] + [result.round]
+    return [lines[number] for number in shown]
 
 
 def format_lines(training: Training, last: FederatedRound | None) -> Iterator[str]:

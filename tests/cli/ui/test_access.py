@@ -190,3 +190,8 @@ def test_with_tls_the_server_answers_to_its_name(folders, tmp_path):
         assert ask(Host="site.example", Origin="http://site.example").status == 403
         assert ask(Host=ELSEWHERE, Origin=f"https://{ELSEWHERE}").status == 403
         assert ask(Host="site.example", Origin="https://site.example").status == 200
+
+
+def test_the_directory_needs_no_flag(folders, capsys):
+    assert main.main(["ui", str(folders["site"]), "--tls-cert=a"]) == 1
+    assert "must be used together" in capsys.readouterr().err, "which is checked after DIR"

@@ -78,7 +78,7 @@ def test_pages_card_and_terminal_show_the_same_evidence(site: OwnedSite, capsys)
 @pytest.mark.parametrize("model", [{"from": "first"}, {"claimName": "weights", "path": "llm"}])
 def test_the_coordinator_learns_that_alone_keeps_the_earlier_model(model) -> None:
     said = read_gain(a_comparison({"f1": 0.9}, {"f1": 0.9}, model=model))
-    assert "0 of 1 participant gained over continuing alone" in said
+    assert "Too close to tell who gained over continuing alone" in said
     assert "own data only" not in said
     assert "continuing" not in read_gain(a_comparison({"f1": 0.9}, {"f1": 0.9}))
 

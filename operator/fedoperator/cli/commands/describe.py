@@ -1,8 +1,10 @@
 """`fedtrain describe NAME`: show a training's status, metrics and problems."""
 
 import argparse
+import functools
 import shlex
 import sys
+import textwrap
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
@@ -14,13 +16,19 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
-from fedoperator.cli import hints, parsing, private_scores, site_flags, table
+from fedoperator.cli import hints, metric_columns, parsing, private_scores, site_flags, table
 from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
-from fedoperator.common.formatting import format_seconds, join_first, seconds_between
+from fedoperator.common.formatting import (
+    align_columns,
+    format_score,
+    format_seconds,
+    join_first,
+    seconds_between,
+)
 from fedoperator.local import console
-from fedoperator.report import activity, scores_table
+from fedoperator.report import activity, result_text, scores_table
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds.participants import quarantine
@@ -30,7 +38,7 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import outlook, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
-from fedoperator.verdicts import by_label, direction, guarantee, memorization
+from fedoperator.verdicts import by_label, direction, guarantee, memorization, result
 from fedtrain.contract import Role, describe_shared_noise, format_epsilon
 
 if TYPE_CHECKING:
@@ -63,7 +71,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "--all",
         action="store_true",
         help=f"show all rounds, sites and labels (default: {_MAX_ROUNDS}, {_MAX_SITES} and "
-        f"{_MAX_LABELS})",
+        f"{_MAX_LABELS}) and all metrics, in tables of any width",
     )
     private_scores.add_flag(describe)
     describe.set_defaults(act=run)
@@ -88,33 +96,33 @@ def run(options: argparse.Namespace) -> int:
         training, records, found.location, options.name, interrupted, flags, sites
     ):
         print(escape.line(line))
+    print_section = functools.partial(_print_section, fit=not options.all)
     if not interrupted and (view := activity.describe(training, records, datetime.now(UTC))):
-        _print_section(activity.HEADERS, [row.cells for row in view.rows])
+        print_section(activity.HEADERS, [row.cells for row in view.rows])
         if view.more:
             print(f"and {view.more} more")
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
-    _print_section(_ROUND_HEADERS, [_round_row(record) for record in shown])
+    _print_rounds(training, shown, show_all=options.all)
     _print_baselines(training, found, options)
-    limit = len(training.spec.participants) if options.all else _MAX_SITES
-    for line in scores_table.format_lines(scores_table.tabulate(training, records), limit):
-        print(line)
-    _print_labels(training.status, show_all=options.all)
-    evaluated = (r for r in records if r.spec.round == training.status.evaluated_round)
+    _print_scores(training, records, show_all=options.all)
+    focused = result.focus_on_result(training).status
+    _print_labels(focused, show_all=options.all)
+    evaluated = (r for r in records if r.spec.round == focused.evaluated_round)
     for line in memorization.format_lines(training, next(evaluated, None)):
         print(line)
-    _print_sites(sites, len(sites) if options.all else _MAX_SITES)
+    _print_sites(sites, show_all=options.all)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
-    _print_section(("round", "missing", "reason", "message"), lost)
+    print_section(("round", "missing", "reason", "message"), lost)
     if not training.status.terminal:
-        _print_section(("round", "waiting", "reason", "message"), list(list_waiting(records)))
+        print_section(("round", "waiting", "reason", "message"), list(list_waiting(records)))
     conditions = [
         (c.type, c.status, c.reason, c.message)
         for c in training.status.conditions
         if c.type not in ("Stalled", "Reconciling")  # these repeat another one, for Flux
     ]
-    _print_section(("condition", "status", "reason", "message"), conditions)
+    print_section(("condition", "status", "reason", "message"), conditions)
     recent = [[event.get(name) for name in _EVENT_FIELDS] for event in events[-_MAX_EVENTS:]]
-    _print_section(("time", "type", "event", "message"), recent)
+    print_section(("time", "type", "event", "message"), recent)
     return 0
 
 
@@ -128,10 +136,36 @@ def _describe_site(snapshot: "Snapshot", options: argparse.Namespace) -> int:
     return 0
 
 
-def _print_section(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+def _print_section(headers: Sequence[str], rows: Sequence[Sequence[object]], *, fit: bool) -> None:
     if rows:
         print()
-        table.print_table(headers, rows)
+        table.print_table(headers, rows, fit=fit)
+
+
+def _print_rounds(training: Training, records: Sequence[FederatedRound], *, show_all: bool) -> None:
+    names = metric_columns.choose(training, records, show_all=show_all)
+    has_epsilon = any(p.epsilon is not None for r in records for p in r.status.participants)
+    measured = [*names, "epsilon"] if has_epsilon else names
+    headers = ("round", "phase", "accepted", *measured, "worst", "seconds", "missing")
+    rows = [_round_row(record, names, has_epsilon=has_epsilon) for record in records]
+    _print_section(headers, rows, fit=not show_all)
+    metric_columns.print_notes(names, records)
+
+
+def _print_scores(training: Training, records: Sequence[FederatedRound], *, show_all: bool) -> None:
+    """Each participant's scores with `rounds: 0`; if they don't fit, only the main ones."""
+    limit = len(training.spec.participants) if show_all else _MAX_SITES
+    found = scores_table.tabulate(training, records)
+    if found is None:
+        return
+    if show_all or max(map(len, align_columns(found.headers, found.rows))) <= table.WIDTH:
+        lines = scores_table.format_lines(found, limit)
+    else:
+        names = metric_columns.choose(training, records, show_all=False)
+        narrow = scores_table.tabulate(training, records, names)
+        lines = [*scores_table.format_lines(narrow, limit), "--all shows more metrics."]
+    for line in lines:
+        print(line)
 
 
 def _print_labels(status: TrainingStatus, *, show_all: bool) -> None:
@@ -142,20 +176,21 @@ def _print_labels(status: TrainingStatus, *, show_all: bool) -> None:
         worst = sorted(scores.labels, key=lambda one: (not one.support, one.f1))
         scores = scores.replace(labels=worst[:_MAX_LABELS])
     print(f"\n{by_label.TITLE}{status.metrics_note}:")
-    table.print_table(by_label.list_headers(scores), by_label.list_rows(scores))
+    table.print_table(by_label.list_headers(scores), by_label.list_rows(scores), fit=not show_all)
     for note in by_label.list_notes(scores):
         print(escape.line(note))
     if hidden:
         print("--all shows more.")
 
 
-def _print_sites(sites: Sequence[SiteView], limit: int) -> None:
-    """Print up to `limit` sites, first those that are missing or have another problem."""
+def _print_sites(sites: Sequence[SiteView], *, show_all: bool) -> None:
+    """Print the sites, first those that are missing or have another problem."""
     if not sites:
         return
     print()
+    limit = len(sites) if show_all else _MAX_SITES
     ranked = sorted(sites, key=lambda site: (site.state != "Missing", not site.problem))
-    print_sites(ranked[:limit], datetime.now(UTC), of_one_training=True)
+    print_sites(ranked[:limit], datetime.now(UTC), of_one_training=True, fit=not show_all)
     if len(sites) > limit:
         print(f"and {len(sites) - limit} more sites, which --all shows")
 
@@ -168,6 +203,8 @@ def _print_baselines(
         print("\n".join(own))
         if training.spec.evaluator is None:  # whose scores are not private
             return
+    for line in console.describe_compared_model(training):
+        print(f"\n{line}")
     for line in console.format_baselines(training):
         print(line)
 
@@ -193,7 +230,7 @@ def summarize(
         ("Name", f"{training.name} ({where})"),
         *_describe_progress(training, interrupted),
         *_describe_activity(view),
-        *_describe_models(training),
+        *_describe_models(training, records),
         *(_describe_budget(training, records[-1]) if records else ()),
         *_describe_sealing(training),
         *_describe_problems(training.status, records),
@@ -206,7 +243,12 @@ def summarize(
         fields.append(("Then", "the training resumes automatically"))
     if training.status.phase == "Succeeded":
         fields.append(("Next step", _suggest_use(training, name, flags)))
-    return (f"{label + ':':<13}{value}" for label, value in fields if value)
+    for label, value in fields:
+        start = f"{label + ':':<13}"
+        if label == "Metrics":  # other lines may have a command or path, which must stay whole
+            yield from textwrap.wrap(start + value, table.WIDTH, subsequent_indent=" " * len(start))
+        elif value:
+            yield start + value
 
 
 def _describe_progress(training: Training, interrupted: bool) -> Iterator[tuple[str, str]]:
@@ -234,12 +276,19 @@ def _describe_activity(view: activity.View | None) -> Iterator[tuple[str, str]]:
         yield "Note", view.note
 
 
-def _describe_models(training: Training) -> Iterator[tuple[str, str]]:
-    status, totals = training.status, Totals.from_training(training)
+def _describe_models(
+    training: Training, records: Sequence[FederatedRound]
+) -> Iterator[tuple[str, str]]:
+    if training.status.published_rounds:
+        yield "Result", result_text.describe(training)
+    focused = result.focus_on_result(training)
+    status, totals = focused.status, Totals.from_training(focused, records)
     if status.metrics:
         suffix = "" if status.evaluated_round is None else f" (round {status.evaluated_round})"
         yield "Metrics", totals.format(", ") + suffix
-    if (best := direction.find_best(training)) is not None and best.round != status.evaluated_round:
+    best = direction.find_best(training)
+    is_named = status.result is not None or result.find_better(training) is not None
+    if best is not None and best.round != status.evaluated_round and not is_named:
         yield (
             "Best model",
             f"{totals.annotate_best(f'{best.metric} {best.value:.4g}', best)} (round {best.round})",
@@ -336,19 +385,19 @@ def _find_spent(training: Training, records: Sequence[FederatedRound]) -> str | 
     return next((one.scratch.claim_name for one in spent if one and one.scratch), None)
 
 
-_ROUND_HEADERS = ("round", "phase", "accepted", "metrics", "worst", "seconds", "missing")
-
-
-def _round_row(record: FederatedRound) -> tuple[object, ...]:
+def _round_row(
+    record: FederatedRound, metrics: Sequence[str], *, has_epsilon: bool
+) -> tuple[object, ...]:
     status, tasks = record.status, record.status.participants
-    metrics = Totals.from_round(status).format()
-    if spent := [p.epsilon for p in tasks if p.epsilon is not None]:
-        metrics = f"{metrics}  epsilon {format_epsilon(max(spent))}".lstrip()
+    values = [format_score(status.metrics.get(name)) for name in metrics]
+    if has_epsilon:
+        spent = [p.epsilon for p in tasks if p.epsilon is not None]
+        values.append(format_epsilon(max(spent)) if spent else "-")
     accepted = f"{sum(p.state == 'Accepted' for p in tasks)}/{len(tasks)}"
     seconds = format_seconds(seconds_between(status.started_at, status.published_at))
     missing = [p.name for p in tasks if p.state not in ("Accepted", "Reported")]
     names = join_first(missing, 3) if status.phase == "Published" else ""
-    return record.spec.round, status.phase, accepted, metrics, status.worst, seconds, names
+    return record.spec.round, status.phase, accepted, *values, status.worst, seconds, names
 
 
 def list_dropouts(records: Sequence[FederatedRound]) -> Iterator[tuple[int, str, str, str]]:

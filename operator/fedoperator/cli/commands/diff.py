@@ -2,22 +2,27 @@
 
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.training import TrainingSpec
-from fedoperator.cli import parsing, table
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.status import Result
+from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.cli import metric_columns, parsing, table
 from fedoperator.client import changes, manifest, training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import seconds_between
-from fedoperator.rounds.scores.totals import Totals, describe_series
+from fedoperator.report import result_text
+from fedoperator.rounds.scores.totals import Totals
+from fedoperator.verdicts import memorization
+from fedoperator.verdicts.result import find_result, focus_on_result
 
 DESCRIPTION = """\
-Compare two trainings: first the spec fields that differ, then each round's model digest, metrics
-and duration. A and B can each be a manifest, the --out directory of a local run, or NAME or
-NAMESPACE/NAME on the cluster.
+Compare two trainings: first their results, then the spec fields that differ, and then each round's
+model digest, main metric, loss and duration. A and B can each be a manifest, the --out directory of
+a local run, or NAME or NAMESPACE/NAME on the cluster.
 
 A sha256 digest cannot be compared with a blake3 digest, so such rounds are shown as "unknown"."""
 
@@ -37,15 +42,21 @@ def add_parser(commands: parsing.Commands) -> None:
         diff.add_argument(name.lower(), metavar=name, help="manifest, run directory or name")
     parsing.add_cluster_flags(diff)
     parsing.add_output_flag(diff)
+    diff.add_argument("--all", action="store_true", help="show all metrics")
     diff.set_defaults(act=run)
 
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One of the two trainings; `spec` has its defaults filled in."""
+    """One of the two; `spec` has its defaults filled in. A manifest has no `training`."""
 
     spec: dict[str, Any]
     rounds: Mapping[int, FederatedRound]
+    training: Training | None = None
+
+    @property
+    def result(self) -> Result | None:
+        return find_result(self.training) if self.training else None
 
 
 def run(options: argparse.Namespace) -> int:
@@ -55,34 +66,51 @@ def run(options: argparse.Namespace) -> int:
     differ = bool(fields) or any(row["same"] is False for row in rows)
     if options.output == "json":
         changed = [{"field": f, "a": a, "b": b} for f, a, b in fields]
-        parsing.print_json({"fields": changed, "rounds": rows})
+        a, b = (side.result.to_dict() if side.result else None for side in sides)
+        document = {
+            "results": {"a": a, "b": b},
+            "fields": changed,
+            "rounds": [row for row in rows if _is_paired(row)],
+            "unpairedRounds": [row for row in rows if not _is_paired(row)],
+        }
+        parsing.print_json(document)
         return EXIT_DIFFERENT if differ else 0
+    names = _choose_metrics(sides, show_all=options.all)
+    if any(side.result for side in sides):
+        for label, side in zip((f"A: {options.a}", f"B: {options.b}"), sides, strict=True):
+            print(*map(escape.line, [label, *_describe_result(side, names)]), sep="\n   ")
+        print()
     for change in fields:
         print(changes.format_change(*change))
     if not fields:
         print("the specs are equal")
     if rows:
         print()
-        names = sorted({name for row in rows for name in row["a"]["metrics"] | row["b"]["metrics"]})
-        table.print_table(
-            ("round", "model", *names, "seconds"), [_cells(row, names) for row in rows]
-        )
-        _print_bases(sides, names)
+        headers = ("round", "model", *names, "seconds")
+        table.print_table(headers, [_cells(row, names) for row in rows], fit=not options.all)
+        metric_columns.print_notes(names, *(side.rounds.values() for side in sides))
     return EXIT_DIFFERENT if differ else 0
 
 
-def _print_bases(sides: Sequence[Side], names: Sequence[str]) -> None:
-    """Say which totals are means, because they cannot be compared with those over all records."""
-    groups: dict[str, list[str]] = {}
-    for name in names:
-        series = ([Totals.from_round(r.status) for r in side.rounds.values()] for side in sides)
-        first, second = (describe_series(totals, name) for totals in series)
-        is_mixed = first and second and first != second
-        basis = f"{first} in the first, {second} in the second" if is_mixed else first or second
-        groups.setdefault(basis, []).append(name)
-    for basis, metrics in groups.items():
-        if basis:
-            print(escape.line(f"{', '.join(metrics)}: {basis}"))
+def _choose_metrics(sides: Sequence[Side], *, show_all: bool) -> list[str]:
+    names = []
+    for side in sides:
+        if side.training is not None:
+            names += metric_columns.choose(side.training, side.rounds.values(), show_all=show_all)
+    return list(dict.fromkeys(names))
+
+
+def _describe_result(side: Side, names: Sequence[str]) -> Iterator[str]:
+    if side.training is None or side.result is None:
+        yield "no model"
+        return
+    metrics = side.result.metrics
+    totals = Totals.from_training(focus_on_result(side.training), side.rounds.values())
+    scores = replace(totals, metrics={name: metrics[name] for name in names if name in metrics})
+    yield f"result: {result_text.describe(side.training)}"
+    yield scores.format(", ") or "no scores of this model were reported"
+    if check := memorization.describe_check(metrics):
+        yield check
 
 
 def _load_side(given: str, options: argparse.Namespace) -> Side:
@@ -91,7 +119,8 @@ def _load_side(given: str, options: argparse.Namespace) -> Side:
         return Side(TrainingSpec.model_validate(document["spec"]).to_dict(), {})
     found = training_reader.resolve(given, options)
     training = found.get_training()
-    return Side(training.spec.to_dict(), {r.spec.round: r for r in found.list_rounds(training)})
+    rounds = {record.spec.round: record for record in found.list_rounds(training)}
+    return Side(training.spec.to_dict(), rounds, training)
 
 
 def _is_file(given: str) -> bool:
@@ -102,17 +131,19 @@ def _is_file(given: str) -> bool:
 
 
 def compare_rounds(a: Side, b: Side) -> Iterator[dict[str, Any]]:
-    """One row for each round in which both trainings published a model."""
-    for number in sorted(a.rounds.keys() & b.rounds.keys()):
-        one, other = (side.rounds[number].status for side in (a, b))
-        if one.global_model is None or other.global_model is None:
-            continue
-        yield {
-            "round": number,
-            "same": _is_same_model(one.global_model.digest, other.global_model.digest),
-            "a": _summarize_round(a.rounds[number]),
-            "b": _summarize_round(b.rounds[number]),
-        }
+    """One row for each round in which either training published a model, if both have begun."""
+    if not (a.rounds and b.rounds):
+        return
+    for number in sorted(a.rounds.keys() | b.rounds.keys()):
+        one, other = (_summarize_round(side.rounds.get(number)) for side in (a, b))
+        digests = one["digest"], other["digest"]
+        if any(digests):
+            same = _is_same_model(*digests) if all(digests) else None
+            yield {"round": number, "same": same, "a": one, "b": other}
+
+
+def _is_paired(row: dict[str, Any]) -> bool:
+    return bool(row["a"]["digest"] and row["b"]["digest"])
 
 
 def _is_same_model(one: str, other: str) -> bool | None:
@@ -121,8 +152,8 @@ def _is_same_model(one: str, other: str) -> bool | None:
     return one == other if len(algorithms) == 1 else None
 
 
-def _summarize_round(record: FederatedRound) -> dict[str, Any]:
-    status = record.status
+def _summarize_round(record: FederatedRound | None) -> dict[str, Any]:
+    status = record.status if record else RoundStatus()
     seconds = seconds_between(status.started_at, status.published_at)
     digest = status.global_model.digest if status.global_model else None
     metrics = {"metrics": dict(status.metrics), "fromCounts": list(status.from_counts)}
@@ -131,7 +162,10 @@ def _summarize_round(record: FederatedRound) -> dict[str, Any]:
 
 def _cells(row: dict[str, Any], names: Sequence[str]) -> list[str]:
     a, b = row["a"], row["b"]
-    cells = [str(row["round"]), _MODELS[row["same"]]]
+    model = _MODELS[row["same"]]
+    if not _is_paired(row):
+        model = "only A" if a["digest"] else "only B"
+    cells = [str(row["round"]), model]
     for name in names:
         cells.append(_format_pair(a["metrics"].get(name), b["metrics"].get(name), "{:.4g}"))
     return [*cells, _format_pair(a["seconds"], b["seconds"], "{:.1f}")]

@@ -60,6 +60,8 @@ def _render_table(gains: Gains, number: int) -> Raw:
 def _explain_absence(training: Training) -> tuple[str, str]:
     if "Alone" not in training.spec.baselines:
         how = "add Alone to `evaluation.baselines` in the next one"
+        if training.spec.delivers_best:
+            how += ", which then needs `result: Last`"
         return "Not measured", f"This training makes no such comparison. To get it, {how}."
     if result.keeps_scores_private(training):
         where = "Each site finds its own comparison on its page, and in its model card."

@@ -6,7 +6,8 @@ from fedoperator.api.training import Training
 from fedoperator.report import markup, origin, widgets
 from fedoperator.report.markup import Cell, Exact, Raw, element
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import direction, main_metric
+from fedoperator.verdicts import direction, main_metric, memorization
+from fedoperator.verdicts.result import focus_on_result
 
 KEPT_PRIVATE = (
     "With a privacy budget, scores stay with each participant, because they could reveal something "
@@ -19,7 +20,7 @@ def keeps_scores_private(training: Training) -> bool:
 
 
 def render(training: Training) -> Raw:
-    has_scores = bool(main_metric.rank([training.status.metrics]))
+    has_scores = bool(main_metric.rank([focus_on_result(training).status.metrics]))
     inside = _render_metrics(training) if has_scores else _explain_absence(training)
     label = "Evaluated" if training.spec.only_evaluates else "Starting point"
     start = markup.note(f"{label}: {origin.describe(training)}.")
@@ -27,12 +28,13 @@ def render(training: Training) -> Raw:
 
 
 def describe_score(training: Training) -> str:
-    """`macro_f1 0.9`, with its round if that is not the latest; empty without metrics."""
-    status = training.status
+    """`macro_f1 0.9`, with its round if that may not be the latest; empty without metrics."""
+    status = focus_on_result(training).status
     names = main_metric.rank([status.metrics], training.spec)
     if not names:
         return ""
-    return f"{names[0]} {markup.format_number(status.metrics[names[0]])}{status.metrics_note}"
+    note = f" (round {status.result.round})" if status.result else status.metrics_note
+    return f"{names[0]} {markup.format_number(status.metrics[names[0]])}{note}"
 
 
 def _explain_absence(training: Training) -> Raw:
@@ -46,9 +48,10 @@ def _explain_absence(training: Training) -> Raw:
 
 
 def _render_metrics(training: Training) -> Raw:
-    status, spec = training.status, training.spec
+    focused = focus_on_result(training)
+    status, spec = focused.status, training.spec
     name, *others = main_metric.rank([status.metrics], spec)
-    totals = Totals.from_training(training)
+    totals = Totals.from_training(focused)
     better = direction.describe(spec.less_is_better(name))
     if direction.is_contradicted(spec, name):
         better += " according to the manifest, although the name suggests the opposite"
@@ -65,6 +68,7 @@ def _render_metrics(training: Training) -> Raw:
         )
         for other in others
     ]
+    check = ("Memorization", memorization.describe_check(status.metrics))
     return markup.join(
         [
             widgets.answer(
@@ -73,15 +77,15 @@ def _render_metrics(training: Training) -> Raw:
                 if about
                 else f"{better[0].upper()}{better[1:]}.",
             ),
-            widgets.facts([*_compare(training, name), *rest]),
+            widgets.facts([*_compare(training, name), *rest, check]),
         ]
     )
 
 
 def _compare(training: Training, name: str) -> Iterator[tuple[str, Cell]]:
     """Values that put the main metric into perspective."""
-    status, totals = training.status, Totals.from_training(training)
-    if (baselines := status.baselines) is not None and not training.spec.only_evaluates:
+    status, totals = focus_on_result(training).status, Totals.from_training(training)
+    if (baselines := training.status.baselines) is not None and not training.spec.only_evaluates:
         # A mean over participants must not pass for the start of a score over all records.
         scores = baselines.from_counts if name in status.from_counts else baselines.mean
         if name in scores.initial:
@@ -91,6 +95,6 @@ def _compare(training: Training, name: str) -> Iterator[tuple[str, Cell]]:
         spread = direction.orient(spread, training.spec.less_is_better(name))
         for term, end in (("Best", spread.best), ("Worst", spread.worst)):
             yield term, markup.join([Exact(end.value), f" at {end.name}"])
-    if (best := direction.find_best(training)) is not None:
+    if status.result is None and (best := direction.find_best(training)) is not None:
         text = totals.annotate_best(f"{best.metric} {markup.format_number(best.value)}", best)
         yield "Best round", f"{best.round}, with {text}"

@@ -6,7 +6,7 @@ from datetime import UTC
 from fedoperator.api import status_text
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import format_duration, pluralize
-from fedoperator.report import activity, markup, widgets
+from fedoperator.report import activity, markup, result_text, widgets
 from fedoperator.report.answers.next_steps import Step
 from fedoperator.report.markup import Cell, Raw, element
 from fedoperator.report.page_data import ReportData
@@ -79,6 +79,7 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
     has_bar = not status.terminal and status.published_rounds > 0
     notice = widgets.notice(
         element("h2", "The run has stopped." if has_stopped else _describe(training)),
+        _render_result(training),
         element("div", widgets.bullets(todo), id="next-steps") if todo else None,
         element("p", widgets.prose(message), class_="note", id="why-not") if message else None,
         _render_bar(training, tone) if has_bar else None,
@@ -112,6 +113,14 @@ def render_activity(training: Training, view: activity.View) -> Raw:
             markup.note(" ".join(filter(None, notes))),
         ]
     )
+
+
+def _render_result(training: Training) -> Cell:
+    status = training.status
+    is_known = status.phase == "Succeeded" or status.result is not None
+    if not is_known or not status.published_rounds:
+        return None
+    return element("p", f"Result: {result_text.describe(training)}.", id="result")
 
 
 def _choose_tone(training: Training, *, has_steps: bool) -> Tone:

@@ -4,6 +4,7 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Self
 
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Training
@@ -41,12 +42,16 @@ class Totals:
         return cls(status.metrics, status.from_counts, is_single, is_unweighted(status))
 
     @classmethod
-    def from_training(cls, training: Training) -> Self:
+    def from_training(cls, training: Training, rounds: Iterable[FederatedRound] = ()) -> Self:
+        """Only the evaluated round, if it is among `rounds`, shows that a mean is unweighted."""
         status = training.status
         # The spec may have been edited since several participants measured these metrics.
         names = {end.name for s in status.spread.values() for end in (s.worst, s.best)}
         is_single = len(evaluation.list_evaluators(training.spec)) == 1 and len(names) <= 1
-        return cls(status.metrics, status.from_counts, is_single)
+        evaluated = (one.status for one in rounds if one.spec.round == status.evaluated_round)
+        return cls(
+            status.metrics, status.from_counts, is_single, any(map(is_unweighted, evaluated))
+        )
 
     def describe(self, metric: str) -> str:
         """`over all records`, `mean over participants`, or "" for a single evaluator."""

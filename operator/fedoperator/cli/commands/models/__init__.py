@@ -6,14 +6,20 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api.round import FederatedRound
+from fedoperator.api.status import Result
 from fedoperator.api.training import Training
-from fedoperator.cli import base_download, model_download, parsing, table
+from fedoperator.cli import base_download, metric_columns, model_download, parsing, table
 from fedoperator.cli.commands import export
 from fedoperator.client import training_reader
 from fedoperator.client.training_reader import LocalSource, Source
+from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import format_score
 from fedoperator.local import console as console
-from fedoperator.rounds.scores.totals import Totals
+from fedoperator.report import result_text
+from fedoperator.verdicts import memorization, result
+
+_SHORT_DIGEST = len("blake3:") + 12
 
 LIST = "List a training's global models with their rounds, digests and metrics."
 DOWNLOAD = """\
@@ -23,7 +29,7 @@ need permission to create pods and exec into them."""
 VERIFY = """\
 Recompute a global model's digest and check it against its manifest. WHAT is a downloaded model,
 a model directory (global/ROUND/N), or the --out directory of a local run, in which case the
-latest model is checked.
+training's result is checked.
 
 With --roster, the model's lineage is also verified back to round 0: every update must be signed
 by its participant, and each earlier model must be the one that the next round's updates were
@@ -46,6 +52,9 @@ def add_parser(commands: parsing.Commands) -> None:
     parsing.add_training_name(listing)
     parsing.add_cluster_flags(listing)
     parsing.add_output_flag(listing)
+    listing.add_argument(
+        "--all", action="store_true", help="show all metrics, whole digests and paths"
+    )
     listing.set_defaults(act=_list)
     download = parsing.add_command(
         subcommands, "download", help="download a global model", description=DOWNLOAD
@@ -61,12 +70,7 @@ def add_parser(commands: parsing.Commands) -> None:
         parser.add_argument(
             "out", metavar="OUT", type=Path, help="output directory; must be new or empty"
         )
-        parser.add_argument(
-            "--round",
-            type=parsing.parse_count,
-            metavar="N",
-            help="round number (default: the latest)",
-        )
+        export.add_round_flag(parser)
         parsing.add_image_flag(parser)
         parsing.add_cluster_flags(parser)
     download.add_argument(
@@ -107,10 +111,19 @@ def _list(options: argparse.Namespace) -> int:
         return 0
     if not rows:
         raise UsageError(f"{options.name} has no global model yet; wait for its first round")
-    headers = ("round", "digest", "metrics", "bytes", "kept", "path")
-    totals = {record.spec.round: Totals.from_round(record.status) for record in records}
-    shown = (row | {"metrics": totals[row["round"]].format()} for row in rows)
-    table.print_table(headers, [[row[header] for header in headers] for row in shown])
+    names = metric_columns.choose(training, records, show_all=options.all)
+    details = ["bytes", "kept", "path"] if options.all else ["bytes", "kept"]
+    cells = []
+    for row in rows:
+        digest = row["digest"] if options.all else row["digest"][:_SHORT_DIGEST]
+        scores = [format_score(row["metrics"].get(name)) for name in names]
+        cells.append([row["round"], digest, *scores, *(row[key] for key in details)])
+    table.print_table(["round", "digest", *names, *details], cells, fit=not options.all)
+    metric_columns.print_notes(names, records)
+    if (delivered := result.find_result(training)) is not None:
+        print("\nResult:", escape.line(result_text.describe(training)))
+        if check := memorization.describe_check(delivered.metrics):
+            print(f"It {check}.")
     return 0
 
 
@@ -120,11 +133,10 @@ def list_models(
     """One row per published model. On a cluster the files are out of reach, so `bytes` is None and
     `kept` is inferred from spec.keep."""
     last = training.status.global_model
-    best = {b.round for b in training.status.kept}
-    for record in records:
-        model = record.status.global_model
-        if model is None:
-            continue
+    best = {b.round for b in result.list_protected(training)}
+    delivered = result.find_result(training)
+    for scored in _collect_models(training, records):
+        model = scored.model
         nbytes, kept = None, "yes"
         if isinstance(found, LocalSource):
             folder = (found.folder.exchange / model.path).parent
@@ -135,12 +147,37 @@ def list_models(
         yield {
             "round": model.round,
             "digest": model.digest,
-            "metrics": dict(record.status.metrics),
-            "fromCounts": list(record.status.from_counts),
+            "metrics": dict(scored.metrics),
+            "fromCounts": list(scored.from_counts),
             "bytes": nbytes,
             "kept": kept,
             "path": model.path,
+            "result": delivered is not None and delivered.round == model.round,
         }
+
+
+def _collect_models(training: Training, records: list[FederatedRound]) -> list[Result]:
+    """The models by round, including the best ones whose rounds spec.history has deleted."""
+    found = {}
+    for best in result.list_protected(training):
+        if best.model is not None:
+            metrics = {best.metric: best.value} if best.of == "Mean" else {}
+            counted = list(metrics) if best.from_counts else []
+            found[best.round] = Result(
+                round=best.round, model=best.model, metrics=metrics, from_counts=counted
+            )
+    for record in records:
+        status = record.status
+        if (model := status.global_model) is not None:
+            found[model.round] = Result(
+                round=model.round,
+                model=model,
+                metrics=status.metrics,
+                from_counts=status.from_counts,
+            )
+    if (stored := training.status.result) is not None:
+        found[stored.round] = stored
+    return [found[number] for number in sorted(found)]
 
 
 def _download(options: argparse.Namespace) -> int:

@@ -48,10 +48,12 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def print_sites(views: list[SiteView], now: datetime, *, of_one_training: bool = False) -> None:
+def print_sites(
+    views: list[SiteView], now: datetime, *, of_one_training: bool = False, fit: bool = False
+) -> None:
     """Print the table and the problems."""
     headers, rows = sites_table.tabulate(views, now, of_one_training=of_one_training)
-    table.print_table(headers, rows)
+    table.print_table(headers, rows, fit=fit)
     if problems := list(sites_table.list_problems(views)):
         print("", *map(escape.line, problems[:_MAX_PROBLEMS]), sep="\n")
     if len(problems) > _MAX_PROBLEMS:

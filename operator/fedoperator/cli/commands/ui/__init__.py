@@ -24,13 +24,16 @@ def add_parser(commands: parsing.Commands) -> None:
         description=DESCRIPTION,
         exits={0: "stopped by Ctrl-C or a signal"},
     )
-    parser.add_argument(
-        "--out",
+    directory = parser.add_mutually_exclusive_group()
+    directory.add_argument(
+        "directory",
+        nargs="?",
         metavar="DIR",
         type=Path,
         help="directory of `fedtrain site run` or `fedtrain run` (default: your account's site, or "
         "else the cluster)",
     )
+    directory.add_argument("--out", metavar="DIR", type=Path, help="the same as DIR")
     parsing.add_cluster_flags(parser)
     parser.add_argument(
         "--listen",
@@ -60,6 +63,7 @@ def run(options: argparse.Namespace) -> int:
     # A large page makes a million objects that stay alive, and with Python's default threshold,
     # searching them for cycles takes a third of its time.
     gc.set_threshold(200_000)
+    options.out = options.out or options.directory
     shown = target.resolve(options)
     try:
         asyncio.run(server.serve(shown, listener.listen(options)))

@@ -1,0 +1,107 @@
+"""`diff`, `describe`, `models list` and the report name a training's result, in narrow tables."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fedoperator.cli import table
+from fedoperator.cli.main import main
+from fedoperator.runtime.run_directory import RunDir
+from fedtrain.contract import MEMORIZATION_METRICS, Role
+from tests.support import peak
+from tests.support.rounds.simulator import a_cluster
+
+pytestmark = pytest.mark.thorough
+
+OTHERS = {f"another_long_metric_{n}": 0.1234 for n in range(6)}
+
+
+def measure(number: int) -> dict[str, float]:
+    check = dict.fromkeys(MEMORIZATION_METRICS, 0.0)
+    check |= {"memorization_records": 30, "memorization_repeated": number, "memorization_auc": 0.5}
+    return {"accuracy": peak.ACCURACY[number], "loss": 10 + number} | OTHERS | check
+
+
+def train(out: Path, **spec: Any) -> str:
+    cluster = a_cluster(2, **{"evaluation": {}} | spec).settle()
+    while tasks := cluster.active_tasks():
+        for task in tasks:
+            scores = {"metrics": measure(task.round)} if task.role is Role.EVALUATE else {}
+            cluster.succeed(task, **scores)
+        cluster.settle()
+    with (folder := RunDir(out)).lock():
+        folder.write_training(cluster.training)
+        folder.write_status(cluster.training.status)
+        for record in cluster.rounds.values():
+            folder.write_round(record, cluster.training)
+    return str(out)
+
+
+@pytest.fixture
+def show(capsys):
+    def run(*words: str) -> str:
+        assert main(list(words)) in (0, 3)
+        return capsys.readouterr().out
+
+    return run
+
+
+def test_diff_begins_with_both_results_and_keeps_all_rounds(tmp_path: Path, show) -> None:
+    long, short = train(tmp_path / "a", rounds=3), train(tmp_path / "b", rounds=1)
+    said = show("diff", long, short)
+    first, second = said.partition("\n\n")[0].split("\nB: ")
+    assert re.search(r"round 3, .*round 2 was better.*\s+accuracy 0.8, loss 13", first)
+    assert re.search(r"round 1, .*\s+accuracy 0.7, loss 11", second)
+    assert re.search(r"\n3 +only A +0.8 → -", said)
+    document = json.loads(show("diff", long, short, "-o", "json"))
+    assert [one["round"] for one in document["results"].values()] == [3, 1]
+    assert [row["round"] for row in document["rounds"]] == [0, 1]
+    assert document["unpairedRounds"][1]["a"]["metrics"].keys() >= {*OTHERS, "memorization_auc"}
+
+
+@pytest.mark.parametrize(
+    ("command", "rounds"), [("diff", 2), ("describe", 2), ("describe", 0), ("models list", 2)]
+)
+def test_tables_fit_unless_all_is_asked_for(tmp_path: Path, show, command, rounds) -> None:
+    out = train(tmp_path, rounds=rounds)
+    words = [*command.split(), out, *([out] if command == "diff" else [])]
+    said = show(*words)
+    tables = said[said.index("ROUND " if rounds else "PARTICIPANT ") :]
+    assert max(map(len, tables.splitlines())) <= 120
+    assert re.search("ACCURACY +LOSS", tables)
+    assert "--all" in tables
+    everything = show(*words, "--all")
+    assert all(name.upper() in everything for name in OTHERS)
+
+
+def test_a_fitted_table_loses_no_word(capsys) -> None:
+    words = [f"word-{n}" for n in range(60)]
+    table.print_table(["round", "message"], [[1, " ".join(words)], [2, None]], fit=True)
+    said = capsys.readouterr().out
+    assert max(map(len, said.splitlines())) <= 120
+    assert said.split() == ["ROUND", "MESSAGE", "1", *words, "2"]
+
+
+def test_every_view_has_the_best_models_own_scores_after_its_round_is_deleted(
+    tmp_path: Path, show
+) -> None:
+    out = train(tmp_path, **peak.SPEC, history=2)
+    rows = json.loads(show("models", "list", out, "-o", "json"))
+    (best,) = [row for row in rows if row["result"]]
+    assert (best["round"], best["metrics"]["loss"]) == (2, 12)
+    assert 3 not in [row["round"] for row in rows]
+    described, page = show("describe", out), show("report", out, "-o", "-")
+    listed, compared = show("models", "list", out), show("diff", out, out)
+    for view in (described, page, listed, compared):
+        assert "round 2, the best model by accuracy" in view
+    card = page.partition('id="how-good"')[2].partition("</article>")[0]
+    for view in (card, listed, compared):
+        assert "4 of 60" in view
+        assert "14 of 60" not in view
+    assert re.search(r"Metrics: accuracy 0.9, .*loss 12 .*\(round 2\)", " ".join(described.split()))
+    assert best["digest"] in described
+    assert best["digest"] in page.partition('id="model"')[2]
+    assert 'accuracy <data value="0.9"' in card
