@@ -3,12 +3,15 @@ the other frameworks' code.
 """
 
 import ast
+import runpy
 from pathlib import Path
 
 import pytest
 import yaml
 
+from fedtrain.contract import Role
 from tests.support.docs import DOCS, ROOT, blocks, run, write_files
+from tests.support.rounds.simulator import a_cluster
 from tests.support.tiers import for_release
 
 PAGE = DOCS / "how-to" / "migrate.md"
@@ -31,6 +34,23 @@ def test_our_side_learns_the_digits(tmp_path: Path) -> None:
     status = yaml.safe_load((folder / "out" / "status.yaml").read_text())
     assert (status["phase"], status["round"]) == ("Succeeded", 3)
     assert status["metrics"]["accuracy"] > 0.8
+
+
+@pytest.mark.thorough
+def test_the_ported_evaluation_is_weighted_as_in_flower(tmp_path: Path) -> None:
+    import torch
+
+    from fedtrain.participant.submit_checks import parse_evaluation
+
+    write_files(PAGE, tmp_path)
+    evaluate = runpy.run_path(str(tmp_path / "task.py"))["evaluate"]
+    cluster = a_cluster(2, rounds=2, evaluation={}).in_round(2)
+    for name, right, records in (("north", 810, 900), ("south", 10, 100)):
+        model = torch.nn.Dropout(1.0)  # always answers 1, but only in evaluation mode
+        x, y = torch.tensor([[0.0, 1.0]] * records), (torch.arange(records) < right).long()
+        metrics, samples = parse_evaluation(evaluate(model, x, y))
+        cluster.succeed(cluster.task(name, Role.EVALUATE), metrics=metrics, samples=samples)
+    assert cluster.settle().round(1).status.metrics == pytest.approx({"accuracy": 0.82})
 
 
 @pytest.mark.parametrize("name", THEIRS)
