@@ -45,7 +45,7 @@ def test_both_views_know_the_states_of_the_sites():
 @pytest.mark.parametrize("reason", ["ClaimUnbound", "ClaimDiffers", "VolumeNodeConflict"])
 def test_nobody_is_told_that_a_training_resumes_if_the_remedy_may_replace_it(reason):
     steps = read_steps("Blocked", reason, "south", True)
-    assert steps.startswith("The coordinator must apply the remedy")
+    assert steps.startswith("The coordinator must follow the advice")
     training = a_training(spec=SPEC, phase="Blocked", reason=reason)
     assert "resumes" not in "".join(describe.summarize(training, [], "", "digits", False))
 

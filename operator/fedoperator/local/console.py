@@ -401,7 +401,7 @@ def format_closing(training: Training) -> list[str]:
     """status.baselines in short: one metric, and the verdict."""
     rows, gains = gain.list_measured(training), gain.judge_training(training)
     if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
-        return format_baselines(training)
+        return [*describe_compared_model(training), *format_baselines(training)]
     table = closing_table.format_table(rows, baselines_table.list_columns(training), gains, metric)
     notes = map(escape.line, baselines_table.list_caveats(training, baselines_table.TERMINAL_ROWS))
     verdict = closing_table.format_verdict(gains, metric)

@@ -21,5 +21,5 @@ def format_better_round(training: Training, command: str = "") -> list[str]:
         advice = f"to get it: {command} {flag}" if command else f"to get it, add {flag}"
     else:
         keep = f"keep: {{best: 1, metric: {better.metric}}}"
-        advice = f"it was not kept, so set `{keep}` next time"
+        advice = f"it was not kept, so set `{keep}` next time; `result: Best` also delivers it"
     return [escape.line(f"{better.describe()}; {advice}")]
