@@ -89,7 +89,7 @@ def test_the_result_keeps_its_missing_evaluators_and_its_check_of_memorization()
     card = card_facts.collect(training, 2)
     assert card.metrics[CHECKED_PARTICIPANTS] == 1
     assert ["Not evaluated by", result.missing_evaluators] in card.verdict
-    assert memorization.describe_rounds(training)[0].startswith("round 2")
+    assert memorization.describe_rounds(training)[-1].startswith("round 2")
 
 
 @pytest.mark.parametrize("output", [None, OUTPUT])
