@@ -300,10 +300,10 @@ def _keep_main(totals: Totals, score: str) -> Totals:
     return replace(totals, metrics={name: totals.metrics[name] for name in names})
 
 
-def format_success(training: Training) -> str:
+def format_success(training: Training, record: FederatedRound | None = None) -> str:
     """The outcome, with all of the result's metrics unless a table of baselines follows."""
     status, focused = training.status, focus_on_result(training)
-    totals = Totals.from_training(focused)
+    totals = Totals.from_training(focused, [record] if record else [])
     totals = _keep_main(totals, status.score) if training.spec.baselines else totals
     metrics = totals.format() + focused.status.metrics_note
     success = status_text.read_success(status)
@@ -322,7 +322,7 @@ def format_result(
     `format_local_figures`, and `places` say where to find more."""
     status, result = training.status, find_result(training)
     summary = _join(
-        format_success(training), _format_elapsed(status.started_at, status.finished_at)
+        format_success(training, record), _format_elapsed(status.started_at, status.finished_at)
     )
     location = []
     if result is not None:
