@@ -2,6 +2,7 @@
 
 import pytest
 
+from fedoperator.api.status import Result
 from fedoperator.client import manifest
 from fedoperator.local import console
 from fedoperator.report import settings
@@ -60,3 +61,9 @@ def test_a_run_names_the_sample_answers_that_exist(tmp_path):
     folder = run.scratch("north") / training_folder(training.name, training.uid) / "north/answers"
     folder.mkdir(parents=True)
     assert console.format_answers(training, run) == [f"sample answers: {folder}"]
+
+    model = {"round": 1, "path": "a/global/1/1/model.safetensors", "digest": f"blake3:{'a' * 64}"}
+    result = Result.model_validate({"round": 1, "model": model})
+    training = training.replace(status=training.status.replace(result=result, evaluated_round=2))
+    (line,) = console.format_answers(training, run)
+    assert "of round 2, not of the result" in line

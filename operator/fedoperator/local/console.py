@@ -359,6 +359,9 @@ def format_answers(training: Training, folder: RunDir) -> list[str]:
     what = "sample answers"
     if training.spec.memorization is not None:
         what = "repeated passages and any sample answers"
+    result, last = training.status.result, training.status.evaluated_round
+    if result is not None and result.round != last:  # each evaluation replaces the answers
+        what += f" (the answers are those of round {last}, not of the result)"
     return [f"{what}: {join_first(found, 3)}"] if found else []
 
 
