@@ -36,9 +36,10 @@ GUARANTEE_VERSION = "fedtrain 0.4.0 or later"
 WITHOUT_NOISE_KEY = "withoutNoise"
 """True in the result of a task that has copied a model which was once trained without noise."""
 
-READING = 4
-"""The version of the rules by which recipes read, order, batch and answer records, which an initial
-model states. Version 0.5.0 wrote 3, 0.4.0 wrote 2, and earlier ones none, which counts as 1."""
+READING = 5
+"""The version of the rules by which recipes read, order, batch and answer records and compute a
+step, which an initial model states. Version 0.6.0 wrote 4, 0.5.0 wrote 3, 0.4.0 wrote 2, and
+earlier ones none, which counts as 1."""
 
 _SCHEMA_KEY = "history_v1"
 _BUDGET = re.compile(r"at most epsilon ([-+.e\d]+) for each person, with delta ([-+.e\d]+)")

@@ -13,16 +13,17 @@ To change how today's recipes read, order, batch or answer records, raise `READI
 from typing import Any
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.legacy import v0_3, v0_4, v0_5
+from fedtrain.recipes.legacy import v0_3, v0_4, v0_5, v0_6
 from fedtrain.recipes.training.recipe import Recipe
 
-_RELEASES = {3: v0_5, 2: v0_4, 1: v0_3}
+_RELEASES = {4: v0_6, 3: v0_5, 2: v0_4, 1: v0_3}
 """By their `READING`, the newest first."""
+_FIRST_WITH_IMAGES = 4
 
 
 def restore_behavior(kind: type[Recipe[Any]], reading: int) -> type[Recipe[Any]]:
     """A subclass of the recipe with the parts of the release that wrote `reading`."""
-    if kind.reader_class.image_roles:
+    if kind.reader_class.image_roles and reading < _FIRST_WITH_IMAGES:
         problem = "the initial model was made by a version before 0.6.0, which reads no images"
         raise ContractError("BadRecipe", f"recipe.images: {problem}; upgrade the coordinator")
     recipe, parts = kind.reader_class.settings_class.recipe, dict[str, Any]()

@@ -33,6 +33,8 @@ class Recipe(ABC, Generic[S]):
             without a budget checks besides its scores; collective.
         optimizes_steps: Whether the recipe itself chooses how to compute a step fastest. That
             changes the rounding, so a training with a budget does not.
+        saves_gpu_time: Whether the training began with 0.7.0 or later, whose steps, probes and
+            generation round differently on a GPU. Unlike `optimizes_steps`, it holds with a budget.
     """
 
     reader_class: ClassVar[type[Reader[Any, Any]]]
@@ -41,6 +43,7 @@ class Recipe(ABC, Generic[S]):
     create_check: ClassVar[Callable[[Any, Any], Check | None] | None] = None
     order: ClassVar[Order] = Order()
     may_optimize_steps: ClassVar[bool] = True
+    saves_gpu_time: ClassVar[bool] = True
 
     model: Any
     tokenizer: Any
