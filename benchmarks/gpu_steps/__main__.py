@@ -49,7 +49,7 @@ def format_row(name: str, counts: Counts) -> str:
         f"{compute_padding(counts):.1%}",
         f"{counts.flops / counts.steps / 1e12:.1f}",
         f"{counts.attention_flops / counts.steps / 1e12:.1f}",
-        f"{counts.traffic / counts.steps / 1e9:,.0f}",
+        f"{counts.other_traffic / counts.steps / 1e9:,.0f}",
         f"{counts.peak / 2**30:.1f}",
         ", ".join(sorted(counts.forward)),
         "recomputed" if sum(counts.forward.values()) > counts.backward else "kept",
