@@ -29,9 +29,17 @@ def measure_peak(row: Row) -> Peak:
 
 def run_hollow(module: str, argument: object, card: int) -> Any:
     """Run a module that takes and prints JSON, on a hollow simulated GPU of `card` MiB."""
+    environment = simulated_gpu.build_environment(mib=card, hollow=True)
+    return json.loads(run_module(module, argument, environment).stdout)
+
+
+def run_module(
+    module: str, argument: object, environment: dict[str, str]
+) -> subprocess.CompletedProcess[str]:
+    """Run a module that takes JSON. Raises RuntimeError with its log if it fails."""
     done = subprocess.run(
         [sys.executable, "-m", module, json.dumps(argument)],
-        env=simulated_gpu.build_environment(mib=card, hollow=True),
+        env=environment,
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
@@ -40,4 +48,4 @@ def run_hollow(module: str, argument: object, card: int) -> Any:
     )
     if done.returncode:
         raise RuntimeError(f"{module} failed for {argument}:\n{done.stderr}")
-    return json.loads(done.stdout)
+    return done

@@ -63,8 +63,6 @@ def replace_missing_parts(parameters: Mapping[str, Any], row: Row) -> Iterator[N
     def read_own(name: str, _: object, **more: Any) -> dict[str, Any]:
         return read_parameters(name, parameters, **more)
 
-    unchanged = pieces.Adjustment(scale=1, cap=None)
-    find_problem = simulated_gpu.compute_everything()(attention_check.find_problem)
     with (
         # There is no task to bring the parameters, because it would hash the whole base model.
         mock.patch.object(settings, "read_parameters", read_own),
@@ -75,7 +73,17 @@ def replace_missing_parts(parameters: Mapping[str, Any], row: Row) -> Iterator[N
         mock.patch.object(runner, "collective", join=lambda **_: MirroredRanks(world=row.gpus)),
         # Weights without values would look as if the model had never learned its EOS token.
         mock.patch.object(sft, "find_stops", lambda _, tokenizer: [tokenizer.eos_token_id]),
-        # Nor can logits without values show that the model neither scales nor caps them.
+        _replace_checks() if simulated_gpu.is_hollow() else contextlib.nullcontext(),
+    ):
+        yield
+
+
+@contextlib.contextmanager
+def _replace_checks() -> Iterator[None]:
+    unchanged = pieces.Adjustment(scale=1, cap=None)
+    find_problem = simulated_gpu.compute_everything()(attention_check.find_problem)
+    with (
+        # Logits without values cannot show that the model neither scales nor caps them.
         mock.patch.object(pieces, "_fit_adjustment", return_value=unchanged),
         # The check of the attention kernel is computed, because zeros would always pass it.
         mock.patch.object(attention_check, "find_problem", find_problem),

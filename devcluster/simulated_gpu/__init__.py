@@ -73,6 +73,11 @@ def is_active() -> bool:
     return f"{PREFIX}COUNT" in os.environ
 
 
+def is_hollow() -> bool:
+    """Whether this process runs under a simulation that does not compute large tensors."""
+    return os.environ.get(f"{PREFIX}HOLLOW") == "1"
+
+
 @contextlib.contextmanager
 def compute_everything() -> Iterator[None]:
     """Let a hollow simulation compute tensors of any size, in a block or a decorated function.
