@@ -223,5 +223,5 @@ def test_a_folder_without_a_training_is_refused(folder: Path) -> None:
 def test_a_model_that_is_not_kept_any_more_gives_a_clear_error(undisturbed: Path) -> None:
     run = LocalRun(undisturbed)
     assert run.rounds[2].model().keys() == {"b", "w"}
-    with pytest.raises(Refused, match=r"round 1 is not at .*spec\.keep\.last sets"):
+    with pytest.raises(Refused, match=r"round 1 is not at .*spec\.keep\.last and spec\.keep\.best"):
         run.rounds[0].model()
