@@ -31,7 +31,7 @@ from fedtrain.recipes import settings
 from fedtrain.recipes.parameters import read_parameters
 from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft import recipe as sft
-from fedtrain.recipes.training import attention_check, runner
+from fedtrain.recipes.training import attention_check, lean_check, runner
 from fedtrain.recipes.training.memory import MemoryProbe
 
 
@@ -82,11 +82,13 @@ def replace_missing_parts(parameters: Mapping[str, Any], row: Row) -> Iterator[N
 def _replace_checks() -> Iterator[None]:
     unchanged = pieces.Adjustment(scale=1, cap=None)
     find_problem = simulated_gpu.compute_everything()(attention_check.find_problem)
+    check_layers = simulated_gpu.compute_everything()(lean_check.find_problem)
     with (
         # Logits without values cannot show that the model neither scales nor caps them.
         mock.patch.object(pieces, "_fit_adjustment", return_value=unchanged),
-        # The check of the attention kernel is computed, because zeros would always pass it.
+        # The checks of kernels are computed, because zeros would always pass them.
         mock.patch.object(attention_check, "find_problem", find_problem),
+        mock.patch.object(lean_check, "find_problem", check_layers),
     ):
         yield
 

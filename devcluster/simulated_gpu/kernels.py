@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
+from torch._decomp import decomposition_table
 from torch.distributed import distributed_c10d
 from torch.utils._pytree import tree_leaves, tree_map
 
@@ -156,6 +157,8 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
         kwargs["generator"] = _derive_generator(kwargs.get("generator"), device)
     elif name == "native_dropout" and not hollow:  # it takes no generator, but uses the default one
         op = functools.partial(_run_with_generator, _derive_generator(None, device), op)
+    elif name == "_fused_rms_norm_backward":  # it has no CPU kernel
+        op = decomposition_table[op]
     outs = [kwargs[argument.name] for argument in schema.arguments if argument.is_out]
     call = _Call(device, outs, hollow=hollow)
     key = None

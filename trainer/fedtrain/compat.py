@@ -73,6 +73,10 @@ class PrivateName(Generic[_T]):
 VERSION_COUNTER = PrivateName[int]("torch", "_version")
 BACKWARD_HOOKS = PrivateName[Any]("torch", "_backward_hooks")
 ACCUMULATION_HOOKS = PrivateName[Any]("torch", "_post_accumulate_grad_hooks")
+BACKWARD_PRE_HOOKS = PrivateName[Any]("torch", "_backward_pre_hooks")
+FORWARD_HOOKS = PrivateName[Any]("torch", "_forward_hooks")
+FORWARD_PRE_HOOKS = PrivateName[Any]("torch", "_forward_pre_hooks")
+MODULE_HOOKS = FORWARD_PRE_HOOKS, FORWARD_HOOKS, BACKWARD_PRE_HOOKS, BACKWARD_HOOKS
 PARAMETERS = PrivateName[dict[str, Any]]("torch", "_parameters")
 BUFFERS = PrivateName[dict[str, Any]]("torch", "_buffers")
 NON_PERSISTENT_BUFFERS = PrivateName[set[str]]("torch", "_non_persistent_buffers_set")

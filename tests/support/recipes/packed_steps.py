@@ -27,11 +27,11 @@ def make_records():
     return [{"input_ids": ids, "labels": ids} for ids in rows]
 
 
-def take_step(folder, *, bf16, lora=True, fsdp=False, size=None):
+def take_step(folder, *, bf16, lora=True, fsdp=False, size=None, kind=SFT, **more):
     """The gradient of a step, and the set of ways in which it computed attention."""
     torch.manual_seed(0)
     recipe = build_recipe(
-        SFT, folder, rank=4 if lora else None, bf16=bf16, maxLength=128, fsdp=fsdp
+        kind, folder, rank=4 if lora else None, bf16=bf16, maxLength=128, fsdp=fsdp, **more
     )
     tuning = recipe.settings
     runner = ModelRunner(recipe, bf16=bf16, micro_batch_size=size, fsdp=fsdp)

@@ -22,6 +22,7 @@ from fedtrain.recipes.training.attention import RecordAttention
 from fedtrain.recipes.training.attention_check import choose_attention
 from fedtrain.recipes.training.batch_progress import count_batch
 from fedtrain.recipes.training.batches import Batch, Record, Records, order_rows
+from fedtrain.recipes.training.lean_check import choose_lean_layers
 from fedtrain.recipes.training.lora import skip_input_casts
 from fedtrain.recipes.training.memory import (
     MemoryProbe,
@@ -81,6 +82,10 @@ class ModelRunner:
         dtype = torch.bfloat16 if self._bf16 else None
         return torch.autocast(self.device.type, dtype, enabled=self._bf16)
 
+    def skip_casts(self) -> None:
+        if self._bf16:
+            skip_input_casts(self.recipe.model)
+
     def move(self, batch: Batch) -> Batch:
         inputs = self.recipe.objective.load_inputs(batch)
         return {name: rows.to(self.device) for name, rows in inputs.items()}
@@ -122,6 +127,12 @@ class ModelRunner:
     def log(self, line: str) -> None:
         if self.ranks.rank == 0:
             log(line)
+
+    def log_activations(self, *, kept: bool) -> None:
+        if kept:
+            self.log("activations are kept, because they fit")
+        else:
+            self.log("activations are recomputed, because they would not fit with a margin")
 
     def split(self, batch: Batch, *, training: bool) -> list[Batch]:
         """This rank's micro-batches, then fillers without targets; collective if sharded."""
@@ -176,8 +187,8 @@ class ModelRunner:
             ContractError: A pass that the records need does not fit (OutOfMemory).
         """
         recipe, batches = self.recipe, self.micro_batches
-        if recipe.optimizes_steps and self._bf16:
-            skip_input_casts(recipe.model)
+        if recipe.optimizes_steps:
+            self.skip_casts()
         if not batches.needs_fitting:
             return batches.tokens
         # The two moments and DDP's buckets come later, and are each as large as the weights.
@@ -190,6 +201,8 @@ class ModelRunner:
             except torch.OutOfMemoryError as error:
                 shape = make_up_row()["input_ids"].shape
                 raise out_of_memory_error(recipe, (shape[0], shape[1]), self.device) from error
+        for line in choose_lean_layers(recipe, self.device, self.ranks, bf16=self._bf16):
+            self.log(line)
         self._fit_memory(probe, records, settings)
         return batches.tokens
 
@@ -199,8 +212,9 @@ class ModelRunner:
         if not self.packing:
             if self.micro_batches.size is not None:
                 return
+            tokenizer = self.recipe.tokenizer if self.recipe.saves_gpu_time else None
             with preserve_state(model, self.device, training=True), self.autocast():
-                obstacles = self.ranks.gather(find_packing_obstacle(model))
+                obstacles = self.ranks.gather(find_packing_obstacle(model, tokenizer))
             if obstacle := next(filter(None, obstacles), None):
                 self.log(f"records are padded instead of packed, because {obstacle}")
                 return
@@ -210,7 +224,9 @@ class ModelRunner:
             with preserve_state(model, self.device, training=True), torch.no_grad():
                 self.sum_losses(model, make_up_row())
 
-        self._attention, lines = choose_attention(run_pass, self.device, self.ranks)
+        self._attention, lines = choose_attention(
+            run_pass, self.device, self.ranks, thorough=self.recipe.saves_gpu_time
+        )
         for line in ("records are packed", *lines):
             self.log(line)
 
@@ -234,10 +250,8 @@ class ModelRunner:
         )
         if recipe.optimizes_steps and recipe.may_keep_activations:
             longest = batches.find_longest(records)
-            if batches.try_keeping_activations(probe, limit, pack=self.packing, longest=longest):
-                self.log("activations are kept, because they fit")
-            else:
-                self.log("activations are recomputed, because they would not fit with a margin")
+            kept = batches.try_keeping_activations(probe, limit, pack=self.packing, longest=longest)
+            self.log_activations(kept=kept)
         self.log(batches.describe(pack=self.packing))
 
     def _create_probe(self, *, training: bool, copies: int = 0) -> MemoryProbe:
