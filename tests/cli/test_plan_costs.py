@@ -198,7 +198,13 @@ def test_a_grace_period_that_is_too_short_for_a_checkpoint_gets_a_warning(plan):
 
 @pytest.mark.parametrize(
     "option",
-    [("--disk", "3"), ("--disk", "3Gb/s"), ("--data-size", "0GB"), ("--tokens-per-second", "0")],
+    [
+        ("--disk", "3"),
+        ("--disk", "3Gb/s"),
+        ("--data-size", "0GB"),
+        ("--tokens-per-second", "0"),
+        ("--records", "0"),
+    ],
 )
 def test_a_value_without_a_clear_meaning_is_refused(plan, option, capsys):
     with pytest.raises(SystemExit):

@@ -131,7 +131,7 @@ def test_a_real_api_server_takes_the_readmes_manifest(kubectl, folder: Path) -> 
     ((_, text),) = blocks(README, "yaml")
     (folder / "federation.yaml").write_text(text)
     said = run("fedtrain validate --cluster -f federation.yaml", folder)
-    assert said.splitlines() == ["notes is valid: 20 rounds with 2 participants"]
+    assert said.splitlines() == ["notes is valid: 10 rounds with 2 participants"]
     answer = kubectl("apply", "--dry-run=server", "-f", str(folder / "federation.yaml"))
     assert answer[0] == 0, answer
 

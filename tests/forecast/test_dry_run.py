@@ -76,7 +76,7 @@ def test_resident_pods_are_created_once_for_all_rounds() -> None:
     spec = spec_of(3, rounds=50, pods="Resident", evaluation={})
     play = dry_run.simulate(spec, "digits")
     assert play.total == 3 + 2  # three participants' pods, the initial model's pod, and the hub
-    assert sum(workload.nodes for workload in play.peak_workloads) == 3 + 1
+    assert max(map(len, play.moments)) == 3 + 1
 
 
 def test_a_resident_pod_is_created_once_however_long_it_is_idle() -> None:
@@ -108,7 +108,7 @@ def test_held_resources_count_all_simultaneous_pods() -> None:
     trainer = {"image": "x", "command": ["python"], **gpu}
     needs = estimate.build_forecast(spec_of(3, trainer=trainer), "digits", None)
     assert needs.at_most == 6
-    assert needs.held == {"nvidia.com/gpu": 24, "cpu": 3}
+    assert (needs.held["nvidia.com/gpu"], needs.held["cpu"]) == (24, 3)
 
 
 def test_a_site_has_its_own_room_for_pods() -> None:
@@ -171,3 +171,16 @@ def test_resident_pods_count_as_trainers_even_if_they_begin_with_an_evaluation()
     spec = spec_of(3, rounds=4, pods="Resident", evaluation=evaluation)
     pods = estimate.build_forecast(spec, "digits", None).pods
     assert (pods[Role.TRAIN], pods[Role.EVALUATE]) == (3, 0)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"aggregation": {"shards": 3}},
+        {"pods": "Resident", "evaluation": {"baselines": ["Alone"]}},
+    ],
+)
+def test_gpus_are_counted_when_most_are_in_use(changes: dict[str, Any]) -> None:
+    trainer = {"image": "x", "command": ["python"], "resources": {"limits": {"nvidia.com/gpu": 4}}}
+    needs = estimate.build_forecast(spec_of(2, trainer=trainer, **changes), "digits", None)
+    assert needs.held["nvidia.com/gpu"] == 8

@@ -18,6 +18,7 @@ from fedoperator.rounds.decide import decide
 from fedoperator.rounds.jobs import admission
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import (
+    HUB,
     AttemptKey,
     HubReport,
     Observed,
@@ -42,7 +43,8 @@ class DryRun:
 
     Attributes:
         invited: the invited participants of each round, from round 1.
-        peak_workloads: the workloads at the time with the most pods.
+        moments: each combination of workloads that run at the same time.
+        initializes: whether a participant makes the initial model, here or at its site.
         jobs: peak number of Jobs, including finished ones.
         created: all workloads that got their own pods.
         last_round, is_complete: the last simulated round, and whether it ends the training.
@@ -51,7 +53,8 @@ class DryRun:
     pods: Mapping[int, Counter[Role]]
     invited: Mapping[int, tuple[str, ...]]
     evaluated: Mapping[int, tuple[str, ...]]
-    peak_workloads: tuple[Workload, ...]
+    moments: tuple[tuple[Workload, ...], ...]
+    initializes: bool
     jobs: int
     created: tuple[Workload, ...]
     last_round: int
@@ -76,7 +79,8 @@ def simulate(
         pods={n: counts for n, counts in sim.pods.items() if n <= rounds},
         invited={n: tuple(r.spec.invited) for n, r in sim.rounds.items() if 0 < n <= rounds},
         evaluated={n: tuple(e.name for e in r.status.evaluation) for n, r in sim.rounds.items()},
-        peak_workloads=sim.peak_workloads,
+        moments=tuple(sim.moments.values()),
+        initializes=sim.initializes,
         jobs=sim.jobs,
         created=tuple(sim.created),
         last_round=rounds,
@@ -106,7 +110,8 @@ class _Simulation:
     pods: dict[int, Counter[Role]] = field(default_factory=dict)
     created: list[Workload] = field(default_factory=list)
     live: dict[AttemptKey, Workload] = field(default_factory=dict)
-    peak_workloads: tuple[Workload, ...] = ()
+    moments: dict[tuple[tuple[Role, str], ...], tuple[Workload, ...]] = field(default_factory=dict)
+    initializes: bool = False
     jobs: int = 0
     uids: Iterator[int] = field(default_factory=itertools.count)
 
@@ -126,11 +131,20 @@ class _Simulation:
         for job in plan.delete:
             self.workloads.pop(job.key, None)
             self.live.pop(job.key, None)
-        if sum(w.nodes for w in self.live.values()) > sum(w.nodes for w in self.peak_workloads):
-            self.peak_workloads = tuple(self.live.values())
+        if plan.idle_timeout is not None:
+            self._stop_idle_residents(plan)
+        combination = tuple((key.role, key.participant) for key in self.live)
+        self.moments.setdefault(combination, tuple(self.live.values()))
         self._complete_tasks(plan)
         self.now += _STEP
         return changed or bool(plan.dispatch)
+
+    def _stop_idle_residents(self, plan: Plan) -> None:
+        """The hub stops them, so that the pods of a task such as Alone get their GPUs."""
+        busy = {HUB, *(one.key.resident for one in plan.dispatch)}
+        for key, workload in list(self.live.items()):
+            if workload.resident and key.resident not in busy:
+                del self.live[key]
 
     def _observe(self) -> Observed:
         return Observed(
@@ -141,6 +155,8 @@ class _Simulation:
 
     def _create(self, workload: Workload) -> None:
         key = workload.key
+        if key.role is Role.INIT and workload.trainer is not None:
+            self.initializes = True
         if workload.site is None:
             # A participant's resident pods go on to train, even if they begin with an evaluation.
             trains = workload.resident and key.participant in self.training.spec.by_name

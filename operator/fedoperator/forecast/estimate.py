@@ -3,8 +3,9 @@
 A training that stops early needs less, and one with failures needs more.
 """
 
+import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from decimal import Decimal
 
@@ -18,6 +19,9 @@ from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Product, Role
+
+PodAmounts = Callable[[Workload], Mapping[str, Decimal]]
+"""Gives the resources of one of a workload's pods."""
 
 _AGGREGATOR_MEMORY = 64 * 2**20
 """Bytes that an aggregator with two threads needs, whatever the model and the number of updates.
@@ -46,8 +50,12 @@ class Forecast:
     The fields from `model_bytes` on are None if the model is unknown.
 
     Attributes:
-        per_round, per_round_resources: pods and resources of the round with the most pods.
-        at_most, most, held: peak number of concurrent pods, their workloads, and their resources.
+        per_round: the pods of the round with the most pods.
+        per_round_resources: the most of each resource that a round's new pods request.
+        at_most, held: peak number of concurrent pods, and each resource's own peak.
+        moments, initializes: as in `DryRun`.
+        invited_share: the share of the rounds in which each participant trains, also at a site.
+        evaluations: the number of global models that are evaluated.
         jobs: peak number of Jobs, including finished ones, which stay for two rounds.
         moved: traffic of the round that reads and writes the most.
         peak, end: bytes on the exchange volume at their peak, and after the training.
@@ -59,7 +67,10 @@ class Forecast:
     pods: Mapping[Role, int]
     per_round: Mapping[Role, int]
     at_most: int
-    most: tuple[Workload, ...]
+    moments: tuple[tuple[Workload, ...], ...]
+    initializes: bool
+    invited_share: Mapping[str, float]
+    evaluations: int
     jobs: int
     held: Mapping[str, Decimal]
     per_round_resources: Mapping[str, Decimal]
@@ -89,16 +100,23 @@ def build_forecast(
         counted.update(counts)
     if not run.is_complete:
         counted = _extrapolate_pods(run, spec, counted)
+    by_round: dict[int, list[Workload]] = {}
+    for workload in run.created:
+        by_round.setdefault(workload.key.round, []).append(workload)
+    invitations = Counter(name for names in run.invited.values() for name in names)
     result = Forecast(
         rounds=spec.rounds,
         exact=run.is_complete,
         pods=counted,
         per_round=run.pods[busiest],
-        at_most=sum(w.nodes for w in run.peak_workloads),
-        most=run.peak_workloads,
+        at_most=max(sum(w.nodes for w in moment) for moment in run.moments),
+        moments=run.moments,
+        initializes=run.initializes,
+        invited_share={name: n / len(run.invited) for name, n in invitations.items()},
+        evaluations=_count_evaluations(spec),
         jobs=run.jobs,
-        held=total_requests(run.peak_workloads),
-        per_round_resources=total_requests(w for w in run.created if w.key.round == busiest),
+        held=find_peaks(run.moments, pod_requests),
+        per_round_resources=find_peaks(by_round.values(), pod_requests),
         largest=_first_per_participant(run.created),
     )
     return result if model is None else _add_sizes(result, spec, run, model)
@@ -109,6 +127,12 @@ def add_fetched_base(needs: Forecast, size: int) -> Forecast:
     assert needs.peak is not None
     assert needs.end is not None
     return replace(needs, peak=needs.peak + size, end=needs.end + size)
+
+
+def _count_evaluations(spec: TrainingSpec) -> int:
+    if spec.evaluation is None:
+        return 0
+    return math.ceil(spec.rounds / spec.evaluation.every) + ("Initial" in spec.baselines)
 
 
 def _extrapolate_pods(run: DryRun, spec: TrainingSpec, counted: Counter[Role]) -> Counter[Role]:
@@ -257,9 +281,22 @@ def _sum(*parts: Mapping[int, int]) -> int:
 
 def total_requests(workloads: Iterable[Workload]) -> dict[str, Decimal]:
     """The sum of `pod_requests` over all pods, by resource."""
+    return _sum_amounts(workloads, pod_requests)
+
+
+def find_peaks(moments: Iterable[Iterable[Workload]], of_pod: PodAmounts) -> dict[str, Decimal]:
+    """The most of each resource that is in use at once. Each may peak at a different moment."""
+    peaks: dict[str, Decimal] = {}
+    for workloads in moments:
+        for name, amount in _sum_amounts(workloads, of_pod).items():
+            peaks[name] = max(peaks.get(name, amount), amount)
+    return peaks
+
+
+def _sum_amounts(workloads: Iterable[Workload], of_pod: PodAmounts) -> dict[str, Decimal]:
     total: dict[str, Decimal] = {}
     for workload in workloads:
-        for name, amount in pod_requests(workload).items():
+        for name, amount in of_pod(workload).items():
             total[name] = total.get(name, Decimal()) + amount * workload.nodes
     return total
 

@@ -17,7 +17,7 @@ Activations = Literal["kept", "recomputed"]
 GIB = 2**30
 MARGIN = 0.15
 """The share of the tensors that must be free too, for the formula's error and for fragmentation."""
-_DEFAULT_RANK = 8
+DEFAULT_RANK = 8
 _SHORTEST = 256
 _MORE_GPUS = (2, 4, 8, 16, 32, 64)
 
@@ -35,7 +35,7 @@ def describe_setup(spec: TrainingSpec, party: Participant) -> Setup:
     micro_batch = (party.recipe and party.recipe.micro_batch_size) or recipe.micro_batch_size
     rows = recipe.info.rows_together  # The model's memory depends on sequences, not records.
     micro_batch = micro_batch and micro_batch * rows
-    rank = (party.adapter_rank or spec.adapters.rank or _DEFAULT_RANK) if spec.adapters else None
+    rank = (party.adapter_rank or spec.adapters.rank or DEFAULT_RANK) if spec.adapters else None
     return Setup(
         has_head=recipe.info.predicts_tokens,
         trains=not spec.only_evaluates and party.name in spec.by_name,
@@ -135,7 +135,7 @@ def _list_changes(model: ModelShape, setup: Setup) -> Iterator[list[Change]]:
     if setup.gpus > 1 and not setup.fsdp:
         yield [Change("set recipe.fsdp: true", {"fsdp": True})]
     if setup.rank is None and setup.trains:
-        yield [Change("add spec.adapters", {"rank": _DEFAULT_RANK})]
+        yield [Change("add spec.adapters", {"rank": DEFAULT_RANK})]
     if not setup.quantized:
         text = "replace recipe.fsdp by" if setup.fsdp else "set"
         yield [Change(f"{text} recipe.quantization: NF4", {"quantized": True, "fsdp": False})]

@@ -100,11 +100,13 @@ def plan_keeping(model: ModelShape, setup: Setup, room: int) -> Setup | None:
     it recomputes them. This is the recipe's own rule, for records of `max_length`."""
     if setup.keeps_activations:
         return setup
-    if setup.recomputes or setup.private:
+    if setup.recomputes:
         return None
     least = _Step(model, setup)
     shapes = [(setup.rows, least.width)]
-    if setup.micro_batch is None:
+    if setup.private and least.trained <= passes.MAX_VECTOR_VALUES:
+        room -= round(least.gradients)  # the vector in which a record is clipped
+    if setup.micro_batch is None and not setup.private:
         widest = min(passes.GPU_TOKENS, model.context) if least.packs else least.width
         tried = passes.list_shapes(widest, packed=least.packs)
         shapes = passes.list_keeping_shapes(tried, least.width)

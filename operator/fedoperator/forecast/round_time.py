@@ -15,6 +15,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
+from fedoperator.forecast.gpu_fit import DEFAULT_RANK
 from fedoperator.forecast.site_costs import SiteCosts
 from fedoperator.rounds.jobs.resident_pods import is_dispatched
 from fedoperator.rounds.observed import AttemptKey
@@ -23,11 +24,17 @@ from fedtrain.contract import HEAD_START_SHARE, PATCH_THREADS, Role, choose_chec
 USUAL_DISK = 1e9
 """Bytes per second, if the user names no speed."""
 GOAL = 0.95
+POD_START_SECONDS = 60.0
+"""An allowance for scheduling a pod, importing the libraries and setting up the model."""
+START_STAGE = "start the pods"
 
 _SAVING, _LOADING, _ENCODING, _PATCHING = 2.5e-9, 1.7e-9, 5.1e-9, 4.0e-9
 """CPU seconds for each byte of a checkpoint, and for each byte of the model."""
 _AGGREGATOR_READING, _AGGREGATOR_WRITING = 1.2e-9, 4.2e-9
 """CPU seconds for each byte, which include checking, hashing and the arithmetic."""
+_FACTORIZING, _BLOCKED_RANKS = 0.5e-9, 128
+"""CPU seconds of Product's `sum_products` on the layers of Llama 8B, for each byte of the updates
+and each of their ranks together. Beyond so many ranks, the time for a byte hardly grows."""
 _SERIAL_SHARE = 0.2
 """The part of an aggregation that more cores in a pod do not shorten, as in Amdahl's law. It is
 from `python -m benchmarks.aggregation --only cores` on two cores."""
@@ -36,8 +43,6 @@ _MOST_CORES = 4
 _MOST_SHARDS = 64
 _AGGREGATOR_START_SECONDS = 15.0
 """An allowance for scheduling the aggregator's pods, which import no large library."""
-_POD_START_SECONDS = 60.0
-"""An allowance for scheduling a pod, importing the libraries and loading the base model."""
 _LONGEST_MINUTES = 24 * 60
 
 
@@ -69,6 +74,12 @@ class Aggregator:
     shards: int
     saved: float
 
+    def describe(self, spec: TrainingSpec) -> str:
+        """The fields to set in `spec`."""
+        is_split = max(self.shards, spec.aggregation.shards) > 1
+        split = f" and aggregation.shards: {self.shards}" if is_split else ""
+        return f"aggregation.resources.requests.cpu: {self.cores}{split}"
+
 
 def estimate_round(
     spec: TrainingSpec,
@@ -90,7 +101,7 @@ def estimate_round(
     is_resident = spec.pods == "Resident"
     exchange = {
         "upload": 8 * line.current.up / line.bits_per_second if line else 0,
-        "start the aggregator": _time_aggregator_start(spec),
+        "start the aggregator": time_aggregator_start(spec),
         "aggregate": time_aggregation(spec, needs, disk),
         "download": 8 * line.current.down / line.bits_per_second if line else 0,
         "patch": max(_PATCHING * whole / PATCH_THREADS, whole / disk) if is_patched else 0,
@@ -99,7 +110,7 @@ def estimate_round(
         "save the optimizer": _time_saving(site.optimizer, ranks, disk),
         "encode": max(_ENCODING * whole / ranks, encoded / disk),
         **exchange,
-        "start the pods": 0 if is_resident else _POD_START_SECONDS,
+        START_STAGE: 0 if is_resident else time_start(site.base, disk),
         "load": _LOADING * (whole + (0 if is_resident else site.optimizer)) / ranks,
     }
     idle, checkpoint = sum(stages.values()), time_checkpoint(spec, site, disk)
@@ -119,13 +130,18 @@ def estimate_round(
     )
 
 
+def time_start(base: int | None, disk: float) -> float:
+    """The seconds until a new pod trains, if it must read the `base` bytes of its base model."""
+    return POD_START_SECONDS + (base or 0) / disk
+
+
 def time_checkpoint(spec: TrainingSpec, site: SiteCosts, disk: float) -> float:
     return _time_saving(site.checkpoint, _count_ranks(spec), disk)
 
 
 def time_aggregation(spec: TrainingSpec, needs: Forecast, disk: float) -> float:
     """The seconds of an aggregation, once its pods have started."""
-    return _time_pods(needs, disk, _count_pod_cores(spec), spec.aggregation.shards)
+    return _time_pods(spec, needs, disk, _count_pod_cores(spec), spec.aggregation.shards)
 
 
 def count_aggregator_cores(spec: TrainingSpec) -> float:
@@ -135,13 +151,13 @@ def count_aggregator_cores(spec: TrainingSpec) -> float:
 
 def choose_aggregator(spec: TrainingSpec, needs: Forecast, disk: float) -> Aggregator:
     """The fastest aggregator with the fewest pods and cores, counting the start of new pods."""
-    now = _time_aggregator_start(spec) + time_aggregation(spec, needs, disk)
+    now = time_aggregator_start(spec) + time_aggregation(spec, needs, disk)
     choices = []
     for shards in range(1, 2 if spec.key_holders else _MOST_SHARDS + 1):
         sharded = spec.aggregation.model_copy(update={"shards": shards})
-        start = _time_aggregator_start(spec.model_copy(update={"aggregation": sharded}))
+        start = time_aggregator_start(spec.model_copy(update={"aggregation": sharded}))
         for cores in range(1, _MOST_CORES + 1):
-            seconds = start + _time_pods(needs, disk, cores, shards)
+            seconds = start + _time_pods(spec, needs, disk, cores, shards)
             choices.append(Aggregator(cores=cores, shards=shards, saved=now - seconds))
     return max(choices, key=lambda one: one.saved)
 
@@ -157,21 +173,29 @@ def _count_pod_cores(spec: TrainingSpec) -> float:
     return min(max(each, 0.1), _MOST_CORES)
 
 
-def _time_pods(needs: Forecast, disk: float, cores: float, shards: int) -> float:
+def _time_pods(
+    spec: TrainingSpec, needs: Forecast, disk: float, cores: float, shards: int
+) -> float:
     """Shards divide all the work, but the `cores` of each only its parallel part."""
     factor = _SERIAL_SHARE / min(cores, 1) + (1 - _SERIAL_SHARE) / cores
-    return max(factor * _sum_aggregation_cpu(needs) / shards, _count_aggregated(needs) / disk)
+    return max(factor * _sum_aggregation_cpu(spec, needs) / shards, _count_aggregated(needs) / disk)
 
 
-def _time_aggregator_start(spec: TrainingSpec) -> float:
+def time_aggregator_start(spec: TrainingSpec) -> float:
     key = AttemptKey(role=Role.AGGREGATE, round=1, participant="", attempt=1)
     return 0 if is_dispatched(spec, key) else _AGGREGATOR_START_SECONDS
 
 
-def _sum_aggregation_cpu(needs: Forecast) -> float:
+def _sum_aggregation_cpu(spec: TrainingSpec, needs: Forecast) -> float:
     assert needs.moved is not None
     read, written = needs.moved.read[Role.AGGREGATE], needs.moved.written[Role.AGGREGATE]
-    return _AGGREGATOR_READING * read + _AGGREGATOR_WRITING * written
+    seconds = _AGGREGATOR_READING * read + _AGGREGATOR_WRITING * written
+    if spec.adapters is not None and spec.adapters.aggregation == "Product":
+        assert needs.model_bytes is not None
+        updates = sum(needs.invited_share.values())
+        stacked = min(updates * (spec.adapters.rank or DEFAULT_RANK), _BLOCKED_RANKS)
+        seconds += _FACTORIZING * stacked * updates * needs.model_bytes
+    return seconds
 
 
 def _count_aggregated(needs: Forecast) -> int:

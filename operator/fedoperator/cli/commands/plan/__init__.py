@@ -13,6 +13,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.plan import (
     base_config,
+    bill,
     capacity,
     costs,
     disks,
@@ -38,7 +39,8 @@ Estimate the resources that the training in FILE needs: pods, accelerators, traf
 on the exchange, scratch and output volumes, host memory, and the aggregator's memory and time. With
 --cluster, also check whether the cluster can provide them. With --line, also estimate how long a
 site's transfers take, and which spec.compression would shorten them. With --tokens-per-second or a
-recipe's duration, estimate the share of time that the GPUs compute. With a privacy budget, compare
+recipe's duration, estimate the share of time that the GPUs compute, the GPU hours of the whole
+training, and the change that would save the most of them. With a privacy budget, compare
 local and shared noise. For a recipe, the sizes come from the base model's config.json, which also
 tells whether it fits the GPUs' memory, and what to change if not. Pod counts and sizes assume that
 no pod fails and that the training does not stop early."""
@@ -110,8 +112,19 @@ def add_parser(commands: parsing.Commands) -> None:
         "--tokens-per-second",
         metavar="N",
         type=costs.parse_token_speed,
-        help="training speed of the slowest participant, as `fedtrain watch` shows it; records are "
-        "taken to have maxLength tokens",
+        help="training speed of the slowest participant, as `fedtrain watch` shows it",
+    )
+    plan.add_argument(
+        "--records",
+        metavar="N",
+        type=bill.parse_count,
+        help="number of that participant's records, e.g. 50k, to time recipe.epochs and holdOut",
+    )
+    plan.add_argument(
+        "--record-tokens",
+        metavar="N",
+        type=bill.parse_count,
+        help="mean number of tokens in a record (default: recipe.maxLength)",
     )
     plan.add_argument(
         "--data-size",
@@ -158,6 +171,7 @@ def run(options: argparse.Namespace) -> int:
         model = model_size.derive(spec, base.shape)
     if spec.only_evaluates and (options.patients is not None or options.line is not None):
         raise UsageError("--patients and --line are about training, but rounds: 0 only evaluates")
+    work = bill.read_work(spec, options)
     private = privacy.plan_local_steps(spec, options)
     roster = privacy.read_roster(spec, options.roster)
     noise = privacy.compare_noise(spec, roster)
@@ -183,13 +197,23 @@ def run(options: argparse.Namespace) -> int:
         needs = estimate.add_fetched_base(needs, site.base)
     disk = options.disk or round_time.USUAL_DISK
     timing = None
-    if seconds := costs.time_training(spec, options.tokens_per_second):
+    if seconds := costs.time_training(spec, work):
         if model is not None and site is not None:
             timing = round_time.estimate_round(
                 spec, needs, model, site, training=seconds, disk=disk, line=over_line
             )
         elif options.tokens_per_second and model is None:
             raise UsageError(f"--tokens-per-second needs the model's size; {model_size.UNKNOWN}")
+    lacks_line = over_line is None and any(one.site for one in spec.participants)
+    inputs = bill.Inputs(
+        work=work,
+        training=seconds,
+        timing=timing,
+        base=site.base if site else None,
+        disk=disk,
+        lacks_line=lacks_line,
+    )
+    billed = bill.plan_bill(spec, needs, inputs)
     training = Training(
         name=name, namespace=namespace or "default", uid="00000000", generation=1, spec=spec
     )
@@ -203,6 +227,7 @@ def run(options: argparse.Namespace) -> int:
         remarks += costs.warn_of_short_grace(spec, site, disk)
         remarks += costs.warn_of_little_memory(spec, site)
     remarks += costs.warn_of_missing_requests(spec, seen.defaults if seen else None)
+    remarks += bill.warn_of_restarts(spec, inputs)
     remarks += costs.remind_of_resident_agents(spec)
     if spec.strategy.is_custom:
         remarks.append("not counted: your strategy's slots, each of which is as large as the model")
@@ -223,6 +248,7 @@ def run(options: argparse.Namespace) -> int:
             "remainders": remainders,
             "site": site,
             "round": timing,
+            "bill": billed,
             "output": written,
         }
         extra: dict[str, Any] = {
@@ -234,7 +260,6 @@ def run(options: argparse.Namespace) -> int:
             extra["gpu_memory"] = [dataclasses.asdict(one) for one in on_gpus]
         parsing.print_json({**_to_json(needs), **extra, "missing": missing, "remarks": remarks})
     else:
-        lacks_line = over_line is None and any(one.site for one in spec.participants)
         lines = [
             *format_plan(training, needs, disk),
             *(output.format_output(written) if written else ()),
@@ -243,6 +268,7 @@ def run(options: argparse.Namespace) -> int:
             *(line.format_remainders(remainders) if remainders else ()),
             *(line.format_line(over_line) if over_line else ()),
             *(costs.format_round(timing, lacks_line=lacks_line) if timing else ()),
+            *(bill.format_bill(spec, billed) if billed else ()),
             *privacy.format_privacy(spec, private, noise),
             *remarks,
         ]
@@ -326,11 +352,9 @@ def _format_sizes(training: Training, needs: Forecast, disk: float) -> Iterator[
     )
     best = round_time.choose_aggregator(spec, needs, disk)
     if best.saved > _NOTICEABLE_SECONDS:
-        is_split = max(best.shards, spec.aggregation.shards) > 1
-        split = f" and aggregation.shards: {best.shards}" if is_split else ""
         yield (
             f"            to shorten a round by {_format_estimate(best.saved)}, set "
-            f"aggregation.resources.requests.cpu: {best.cores}{split}"
+            f"{best.describe(spec)}"
         )
 
 
@@ -352,7 +376,8 @@ def _format_resources(amounts: Mapping[str, Decimal]) -> str:
 
 def _to_json(needs: Forecast) -> dict[str, Any]:
     """The estimates of `fedtrain plan` as JSON values, with bytes and resources as numbers."""
-    fields = {f.name for f in dataclasses.fields(needs)} - {"largest", "most", "moved"}
+    internal = {"largest", "moments", "initializes", "invited_share", "evaluations"}
+    fields = {f.name for f in dataclasses.fields(needs)} - internal - {"moved"}
     values = {name: _to_json_value(getattr(needs, name)) for name in sorted(fields)}
     moved = needs.moved
     values["moved"] = moved and {

@@ -156,9 +156,7 @@ def _check_quota(
     name: str, hard: Amounts, used: Amounts, needs: Forecast, defaults: Amounts | None
 ) -> Iterator[str]:
     wanted = {"pods": Decimal(needs.at_most), "count/jobs.batch": Decimal(needs.jobs)}
-    for workload in needs.most:
-        for resource, amount in _quota_usage(workload, defaults).items():
-            wanted[resource] = wanted.get(resource, Decimal()) + amount * workload.nodes
+    wanted |= estimate.find_peaks(needs.moments, lambda one: _quota_usage(one, defaults))
     for resource, limit in hard.items():
         left, amount = limit - used.get(resource, Decimal()), wanted.get(resource, Decimal())
         if amount > left:

@@ -16,6 +16,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, join_first, pluralize
 from fedoperator.forecast import round_time
 from fedoperator.forecast.round_time import RoundTime
+from fedoperator.forecast.round_work import Work, count_trained_tokens
 from fedoperator.forecast.site_costs import SiteCosts
 from fedtrain.contract import choose_checkpoint_interval
 
@@ -54,16 +55,20 @@ def parse_token_speed(text: str) -> float:
     return speed
 
 
-def time_training(spec: TrainingSpec, tokens_per_second: float | None) -> float | None:
-    """The seconds of a round's steps, if the manifest and the option tell them."""
+def time_training(spec: TrainingSpec, work: Work) -> float | None:
+    """The seconds of a round's steps, if the manifest and the options tell them."""
     recipe = spec.recipe
     if recipe is not None and recipe.duration is not None:
         return parse_duration(recipe.duration).total_seconds()
-    if tokens_per_second is None:
+    if work.speed is None:
         return None
-    if recipe is None or recipe.steps is None:
-        raise UsageError("--tokens-per-second needs spec.recipe.steps, to count a round's tokens")
-    return recipe.steps * recipe.batch_size * recipe.max_length / tokens_per_second
+    if tokens := count_trained_tokens(spec, work):
+        return tokens / work.speed
+    if recipe is None or spec.shares_noise:
+        raise UsageError("--tokens-per-second cannot time a script or shared noise; remove it")
+    raise UsageError(
+        "--tokens-per-second needs --records or spec.recipe.steps, to count a round's tokens"
+    )
 
 
 def format_site(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[str]:

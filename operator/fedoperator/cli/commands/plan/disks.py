@@ -43,14 +43,15 @@ def find_conflicts(
         exchange = jobs.build_exchange_claim(training)
         yield from _check_exchange(exchange, layout)
         known.setdefault(exchange["metadata"]["name"], exchange)
-    at_once = _group_by_claim(needs.most)
+    moments = [_group_by_claim(workloads) for workloads in needs.moments]
     for name, users in _group_by_claim(needs.largest).items():
         claim = known.get(name)
         if claim is None or not claims.is_single_node(claim) or len(layout.nodes) < 2:
             continue
         if _FILE_SERVICES.search(layout.get_provisioner(claim)):
             continue
-        if problem := _check_one_node(users, at_once[name], layout.nodes, defaults):
+        at_once = [moment.get(name, []) for moment in moments]
+        if problem := _check_one_node(users, at_once, layout.nodes, defaults):
             yield (
                 f"the claim {name} is ReadWriteOnce, so its pods need one node, but {problem}; "
                 f"{claims.describe_sharing([claim])}"
@@ -94,7 +95,7 @@ def _check_exchange(wanted: View, layout: Layout) -> Iterator[str]:
 
 def _check_one_node(
     users: Sequence[Workload],
-    at_once: Sequence[Workload],
+    moments: Sequence[Sequence[Workload]],
     nodes: Sequence[View],
     defaults: PodDefaults,
 ) -> str | None:
@@ -114,10 +115,17 @@ def _check_one_node(
     for wide in (one for one in users if one.trainer is not None):
         if not any(_has_room(node, estimate.total_requests([wide])) for node in common):
             return f"none has room for the {wide.nodes} trainer.nodes of {wide.key.participant}"
+    for at_once in sorted(moments, key=len, reverse=True):
+        if problem := _check_room(at_once, common):
+            return problem
+    return None
+
+
+def _check_room(at_once: Sequence[Workload], nodes: Sequence[View]) -> str | None:
     total = estimate.total_requests(at_once)
-    if any(_has_room(node, total) for node in common):
+    if any(_has_room(node, total) for node in nodes):
         return None
-    short = (n for n, amount in total.items() if not all(_has_room(x, {n: amount}) for x in common))
+    short = (n for n, amount in total.items() if not all(_has_room(x, {n: amount}) for x in nodes))
     text = f"none has enough {' and '.join(short)} for all {sum(w.nodes for w in at_once)} at once"
     if any(workload.resident for workload in at_once):
         return f"{text}; lower trainer.resources, or set pods: PerRound, so that they take turns"

@@ -1,0 +1,141 @@
+"""`fedtrain plan` tells the GPU hours of a training, and what would save the most of them."""
+
+import json
+
+import pytest
+
+from benchmarks.gpu_memory.rows import LLAMA_8B
+from fedoperator.cli import main
+from tests.support import docs
+from tests.support.planner import Planner, a_participant, with_gpus
+
+WORK = ("--records", "50k", "--record-tokens", "400", "--tokens-per-second", "40k")
+RECIPE = {"data": {"files": ["*.jsonl"], "holdOut": 0.05}, "epochs": 0.2, "batchSize": 32}
+HOSPITALS = {
+    "rounds": 4,
+    "pods": "Resident",
+    "recipe": RECIPE,
+    "adapters": {"rank": 16},
+    "trainer": with_gpus(4),
+    "participants": [a_participant("north"), a_participant("south")],
+}
+
+
+@pytest.fixture
+def plan(tmp_path, capsys):
+    return Planner(tmp_path, capsys)
+
+
+def read(plan, *options, **changes):
+    output = plan.run("-o", "json", *options, **HOSPITALS | changes)[1]
+    assert output.startswith("{"), output
+    return json.loads(output)
+
+
+def price(plan, *options, **changes):
+    return read(plan, *WORK, *options, **changes)["bill"]["cost"]
+
+
+def test_the_guide_shows_the_bill_of_the_readmes_manifest(tmp_path, capsys):
+    ((_, manifest),) = docs.blocks(docs.DOCS.parent / "README.md", "yaml")
+    (tmp_path / "notes.yaml").write_text(manifest)
+    (tmp_path / "config.json").write_text(json.dumps(LLAMA_8B))
+    options = ["--model", str(tmp_path / "config.json"), *WORK]
+    assert main.main(["plan", str(tmp_path / "notes.yaml"), *options]) == 0
+    output = capsys.readouterr().out
+    assert "nvidia.com/gpu 8 at once" in output
+    guide = (docs.DOCS / "how-to/large-models.md").read_text()
+    assert output[output.index("bill   ") :] in guide
+
+
+def test_epochs_and_evaluations_are_priced_by_their_records(plan):
+    cost = price(plan, evaluation={"every": 3, "baselines": ["Initial"]})
+    seconds = cost["seconds"]
+    assert seconds["steps"] == pytest.approx(4 * 9500 * 400 / 40_000)
+    assert seconds["evaluations"] == pytest.approx(3 * 2500 * 400 / 80_000)  # rounds 0, 3 and 4
+    assert cost["gpu_hours"] == pytest.approx(8 * sum(seconds.values()) / 3600)
+    assert cost["share"] == pytest.approx(seconds["steps"] / sum(seconds.values()))
+
+
+def test_the_share_of_computing_leaves_evaluations_out(plan):
+    assert read(plan, *WORK, evaluation={})["round"] == read(plan, *WORK)["round"]
+
+
+@pytest.mark.parametrize(("pods", "starts"), [("Resident", 2), ("PerRound", 9)])
+def test_every_start_reads_the_base_model(plan, pods, starts):
+    seconds = price(plan, "--disk", "100MB/s", pods=pods, evaluation={})["seconds"]
+    assert seconds["load the base model"] == pytest.approx(starts * 160.6, rel=0.001)
+
+
+@pytest.mark.parametrize(
+    ("before", "field", "after"),
+    [
+        ({"pods": "PerRound", "evaluation": {}}, "Resident", {"evaluation": {}}),
+        ({"evaluation": {"baselines": ["Alone"]}}, "Alone", {"evaluation": {}}),
+        (
+            {"evaluation": {}},
+            "halve rounds",
+            {"evaluation": {}, "rounds": 2, "recipe": RECIPE | {"epochs": 0.4}},
+        ),
+    ],
+)
+def test_the_suggested_change_saves_what_it_says(plan, before, field, after):
+    bare = [{"name": name, "data": {"claimName": name}} for name in ("north", "south")]
+    old, new = (price(plan, participants=bare, **changes) for changes in (before, after))
+    assert field in old["saving"]["change"]
+    saved = old["gpu_hours"] - new["gpu_hours"]
+    assert old["saving"]["gpu_hours"] == pytest.approx(saved, rel=0.01)
+
+
+def test_residents_that_are_not_invited_cost_without_training(plan):
+    half = price(plan, selection={"fraction": 0.5})
+    assert half["share"] == pytest.approx(price(plan)["share"] / 2, rel=0.02)
+
+
+def test_the_bill_includes_the_gpus_of_sites(plan):
+    told = read(
+        plan,
+        participants=[a_participant("north"), {"name": "south", "site": "south"}],
+        trainer=with_gpus(4, image=f"x@sha256:{'0' * 64}"),
+        exchange={"claimName": "sites"},
+        quorum={"deadline": "1h"},
+    )
+    assert (told["held"]["nvidia.com/gpu"], told["bill"]["gpus"]) == (4, 8)
+
+
+def test_test_files_of_unknown_size_are_named_as_left_out(plan):
+    recipe = {"data": {"files": ["a.jsonl"], "testFiles": ["b.jsonl"]}}
+    bill = read(plan, *WORK, recipe=recipe, evaluation={})["bill"]
+    assert "evaluations" not in bill["cost"]["seconds"]
+    assert "maxTestRecords" in str(bill["not_counted"])
+
+
+@pytest.mark.parametrize(
+    ("pods", "steps", "warns"),
+    [("PerRound", 50, True), ("PerRound", 5000, False), ("Resident", 50, False)],
+)
+def test_short_rounds_that_restart_get_a_warning_without_a_speed(plan, pods, steps, warns):
+    told = read(plan, pods=pods, recipe={"steps": steps})
+    assert ("pods: Resident" in str(told["remarks"])) == warns
+
+
+def test_it_names_a_batch_that_fills_the_gpus(plan):
+    assert "batchSize: 32" in str(read(plan, recipe={"batchSize": 8})["bill"]["advice"])
+    assert "batchSize" not in str(read(plan)["bill"]["advice"])
+
+
+def test_product_takes_longer_than_averaging_factors(plan):
+    plain, product = (
+        read(plan, *WORK, adapters={"rank": 16, "aggregation": name})["round"]["idle"]["aggregate"]
+        for name in ("Factors", "Product")
+    )
+    assert product > 3 * plain
+
+
+def test_a_training_on_cpus_has_no_bill(plan):
+    assert "bill" not in read(plan, *WORK, trainer={"image": "x"})
+
+
+def test_records_cannot_be_longer_than_max_length(plan):
+    code, output = plan.run("--record-tokens", "3k")
+    assert (code, "maxLength" in output) == (1, True)
