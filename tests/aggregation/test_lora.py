@@ -277,6 +277,12 @@ def test_a_pair_is_never_on_two_shards(shards):
             assert len(part & {f"{layer}.lora_{factor}.weight" for factor in "AB"}) != 1
 
 
+def test_product_needs_no_second_pass_for_its_residual(a_round, adapter, monkeypatch):
+    monkeypatch.delattr("fedtrain.aggregation.round.ResidualPass")
+    message = a_round.aggregate(adapters=product_of(**RANKS))
+    assert message.result["residual"] == pytest.approx(off(a_round.result(), adapter), rel=1e-4)
+
+
 @pytest.mark.processes
 def test_killed_before_publication_and_run_again_the_bytes_are_the_same(a_round, adapter, tmp_path):
     other = Federation(tmp_path / "other", adapter)
@@ -284,7 +290,7 @@ def test_killed_before_publication_and_run_again_the_bytes_are_the_same(a_round,
         other.with_update(name, deltas_of(name, adapter), samples)
     kill = (
         "import os, signal\nfrom fedtrain.aggregation.lora import svd\n"
-        "svd.residual_norms = lambda *_: os.kill(os.getpid(), signal.SIGKILL)"
+        "svd.relative_error = lambda *_: os.kill(os.getpid(), signal.SIGKILL)"
     )
     assert a_round.run_with(kill, adapters=product_of(**RANKS)).code == -9
     ended = a_round.run(threads=1, adapters=product_of(**RANKS))

@@ -119,7 +119,7 @@ class AggregationRound:
                     candidates = acceptance.reject_and_log(candidates, invalid)
                     continue
                 self.check_base(report)
-                residuals = self._measure_residuals(factors)
+                residuals = self._find_residuals(factors, report)
                 sizes = writer.finish(self.peers.index, self.peers.count)
                 written = self._all_gather(PassReport(residuals=residuals, written=sizes))
                 return self.build_result(candidates, factors.weights, report, written)
@@ -268,9 +268,14 @@ class AggregationRound:
             model_file=writer.model,
         )
 
-    def _measure_residuals(self, factors: Factors) -> Mapping[str, tuple[float, float]]:
+    def _find_residuals(
+        self, factors: Factors, report: PassReport
+    ) -> Mapping[str, tuple[float, float]]:
+        """The residuals of this shard's pairs, which Product has already put into `report`."""
         if self.task.adapters is None:
             return {}
+        if self._lora_mode == "Product":
+            return {pair.a.name: report.residuals[pair.a.name] for pair in self._own_pairs}
         findings = ReportBuilder(self.algorithm)
         return ResidualPass(self._own_pairs, factors, findings).run(self.threads).residuals
 

@@ -148,7 +148,7 @@ class _LocalSession(Session):
         """Split each product B·A as the aggregator does, because the split affects the training."""
         for pair in find_pairs(self.weights.schema):
             a, b = self._gather(pair.a), self._gather(pair.b)
-            b, a = svd.sum_products([(1.0, b, a)], a)
+            b, a, _ = svd.sum_products([(1.0, b, a)], a)
             for spec, factor in ((pair.a, a), (pair.b, b)):
                 self.weights.fill(spec.name, [(0, factor.astype(np.float32).reshape(-1))])
 

@@ -1,8 +1,9 @@
 """Passes over LoRA adapters, in which one thread reads both factors of a layer, A and B.
 
-`ProductPass` sums the products B·A if `adapters.aggregation` is Product. `ResidualPass` measures
-how far the new model's B·A is from the exact weighted sum. Each thread holds one layer's factors
-from all updates in memory, which is (out + in) · r numbers for each.
+`ProductPass` sums the products B·A if `adapters.aggregation` is Product, and reports how far the
+new model's B·A is from the exact weighted sum. For the other aggregations, `ResidualPass` measures
+that. Each thread holds one layer's factors from all updates in memory, which is (out + in) · r
+numbers for each.
 """
 
 import math
@@ -129,7 +130,8 @@ class ProductPass(PairPass):
             self.findings.add_measurements(spec.name, 0, squares[spec.name])
         if self.findings.has_rejections:
             return
-        b, a = svd.sum_products(terms, as_matrix(base[pair.a.name]))
+        b, a, residual = svd.sum_products(terms, as_matrix(base[pair.a.name]))
+        self.findings.add_residual(pair.a.name, *residual)
         for spec, factor in ((pair.a, a), (pair.b, b)):
             flat = factor.astype(np.float32).reshape(-1)
             check_finite(flat, spec.name)

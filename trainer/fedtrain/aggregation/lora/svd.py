@@ -18,13 +18,18 @@ Term = tuple[float, Array, Array]
 """A participant's weight and adapter: (weight, B of shape (out, r), A of shape (r, in))."""
 
 
-def sum_products(terms: Sequence[Term], previous: Array) -> tuple[Array, Array]:
+def sum_products(
+    terms: Sequence[Term], previous: Array
+) -> tuple[Array, Array, tuple[float, float]]:
     """Sum the products B·A of `terms`; return new factors (B, A) = (U·S, Vᵀ) of the global rank.
 
     previous: the factor A of the current global model, (rank, in); the new factors have the same
     rank. Where a singular value is zero, B's column is zero, and A's row comes from `previous`, so
     that the gradient of B is not zero. In each new row of A, the number with the largest magnitude
     is positive.
+
+    The third result equals `residual_norms` of the new factors, but comes from the singular values.
+    Storing the factors in fp32 changes their relative error by about 1e-7 at most.
     """
     wide, tall = _stack_factors(terms)
     left, upper = np.linalg.qr(wide)
@@ -32,7 +37,8 @@ def sum_products(terms: Sequence[Term], previous: Array) -> tuple[Array, Array]:
     u, s, vt = np.linalg.svd(upper @ lower.T, full_matrices=False)
     least = s[:1].max(initial=0.0) * np.finfo(np.float64).eps * max(upper.shape[0], lower.shape[0])
     rank = len(previous)
-    kept = min(rank, int((s > least).sum()))
+    s = s[s > least]  # the others are rounding errors, which differ between machines
+    kept = min(rank, len(s))
     b, a = np.zeros((len(wide), rank)), previous.astype(np.float64)
     b[:, :kept] = (left @ u[:, :kept]) * s[:kept]
     a[:kept] = vt[:kept] @ right.T
@@ -41,7 +47,7 @@ def sum_products(terms: Sequence[Term], previous: Array) -> tuple[Array, Array]:
     signs = np.sign(np.take_along_axis(a, np.abs(a).argmax(axis=1)[:, None], axis=1))[:kept]
     a[:kept] *= signs
     b[:, :kept] *= signs.T
-    return b, a
+    return b, a, (math.hypot(*s[kept:]), math.hypot(*s))
 
 
 def residual_norms(b: Array, a: Array, terms: Sequence[Term]) -> tuple[float, float]:
