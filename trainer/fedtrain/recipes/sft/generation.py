@@ -4,9 +4,10 @@
 call the encoder and an adapter's base model without the wrapper that gathers their weights.
 """
 
+import gc
 import inspect
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Any
 
@@ -15,6 +16,8 @@ from torch.nn import functional
 from transformers.cache_utils import Cache
 from transformers.modeling_outputs import BaseModelOutput
 
+from fedtrain import compat
+from fedtrain.log import log
 from fedtrain.recipes.sft.stop_tokens import list_stops
 from fedtrain.recipes.training.batch_progress import count_batch
 from fedtrain.recipes.training.batches import find_best_cut
@@ -24,8 +27,8 @@ from fedtrain.recipes.training.memory import count_free_bytes
 Ids = Sequence[int]
 Inputs = dict[str, Any]
 
-_PADDING_PER_PASS = 32
-"""The tokens of padding that take a CPU as long as one more pass of decoding."""
+_PADDING_PER_PASS = {"cpu": 32, "cuda": 1024}
+"""The tokens of padding that take as long as one more pass of decoding; for a GPU, an estimate."""
 
 
 class Generator:
@@ -38,10 +41,17 @@ class Generator:
             crafted weights could reveal a record through the task's time.
         first_token: A token with which a decoder begins each answer, and which it may not repeat.
             Untuned, BART would write nothing else.
+        may_fill_gpu: Whether a GPU's free memory may decide the size of a batch.
     """
 
     def __init__(
-        self, model: Any, max_new_tokens: int, *, stops_early: bool, first_token: int | None = None
+        self,
+        model: Any,
+        max_new_tokens: int,
+        *,
+        stops_early: bool,
+        first_token: int | None = None,
+        may_fill_gpu: bool = False,
     ) -> None:
         self._model, self._limit, self._stops_early = model, max_new_tokens, stops_early
         self._given = [] if first_token is None else [first_token]
@@ -49,6 +59,7 @@ class Generator:
         self._has_encoder = bool(model.config.is_encoder_decoder)
         base = model.get_base_model() if hasattr(model, "get_base_model") else model
         self._arguments = list(inspect.signature(base.forward).parameters)
+        self._fills_gpu = may_fill_gpu and _can_fill_gpu(model)
 
     @torch.no_grad()
     def generate(
@@ -56,27 +67,45 @@ class Generator:
     ) -> list[list[int]]:
         """Return each prompt's answer without its stop token; collective if the model is sharded.
 
-        A batch has one prompt, or at most `size` that fit into `tokens` with their answers.
+        A batch has one prompt, or at most `size` that fit into `tokens` with their answers. A
+        generator that fills the GPU ignores `tokens` until it has run out of memory once.
         """
         answers: dict[int, list[int]] = {}
-        batches = self._plan_batches(prompts, min(tokens, self._count_cacheable()), size)
+        if self._fills_gpu:
+            try:
+                self._add_answers(answers, prompts, math.inf, size)
+            except torch.OutOfMemoryError:
+                self._fills_gpu = False
+                log("generating continues in smaller batches, because GPU memory ran out")
+            gc.collect()  # the frames of a failed pass hold its tensors
+            torch.cuda.empty_cache()  # NCCL and other processes cannot use what torch has cached
+        if not self._fills_gpu:
+            self._add_answers(answers, prompts, tokens, size)
+        return [answers[at] for at in range(len(prompts))]
+
+    def _add_answers(
+        self, answers: dict[int, list[int]], prompts: Sequence[Ids], tokens: float, size: int | None
+    ) -> None:
+        """Answer the prompts whose positions are not yet in `answers`."""
+        waiting = {at: prompt for at, prompt in enumerate(prompts) if at not in answers}
+        batches = self._plan_batches(waiting, min(tokens, self._count_cacheable()), size)
         while self._is_any_rank_busy(batch := next(batches, [])):
             answers.update(zip(batch, self._decode([prompts[at] for at in batch]), strict=True))
             count_batch(len(batch))
-        return [answers[at] for at in range(len(prompts))]
 
     def _plan_batches(
-        self, prompts: Sequence[Ids], tokens: float, size: int | None
+        self, prompts: Mapping[int, Ids], tokens: float, size: int | None
     ) -> Iterator[list[int]]:
-        order = sorted(range(len(prompts)), key=lambda at: len(prompts[at]), reverse=True)
+        order = sorted(prompts, key=lambda at: len(prompts[at]), reverse=True)
         while order:
             width = len(prompts[order[0]])
             rows = min(size or math.inf, max(1, tokens // (width + self._limit)))
             batch = order[: int(rows)]
             # A few long prompts get a batch of their own, if that saves the others enough padding.
             cut = find_best_cut([len(prompts[row]) for row in batch])
-            is_cpu = self._model.device.type == "cpu"
-            if is_cpu and cut.saved_tokens > _PADDING_PER_PASS * self._limit:
+            device = self._model.device.type
+            may_cut = device == "cpu" or self._fills_gpu
+            if may_cut and cut.saved_tokens > _PADDING_PER_PASS[device] * self._limit:
                 batch = batch[: cut.position]
             # Padding must neither move a decoder's positions nor take up an answer's room.
             can_pad = "position_ids" in self._arguments and self._find_room(width) == self._limit
@@ -86,7 +115,10 @@ class Generator:
             del order[: len(batch)]
 
     def _count_cacheable(self) -> float:
-        """For how many tokens the keys and values surely fit into half of the free GPU memory."""
+        """For how many tokens the keys and values surely fit into half of the free GPU memory.
+
+        With grouped heads or 16 bits they take much less, which leaves room to read the prompts.
+        """
         if self._model.device.type != "cuda":
             return math.inf
         config = self._model.config.get_text_config()
@@ -99,7 +131,7 @@ class Generator:
 
     def _is_any_rank_busy(self, rows: Sequence[int]) -> bool:
         """Every pass of a sharded model gathers its weights, so all ranks make equally many."""
-        if not hasattr(self._model, "unshard"):
+        if not _is_sharded(self._model):
             return bool(rows)
         count = self._to_tensor(len(rows))
         torch.distributed.all_reduce(count)
@@ -174,3 +206,14 @@ class Generator:
 
     def _to_tensor(self, values: Any) -> torch.Tensor:
         return torch.tensor(values, device=self._model.device)
+
+
+def _can_fill_gpu(model: Any) -> bool:
+    """Eager attention stores a score for each pair of tokens, which can far exceed the cache. A
+    sharded rank that ran out of memory would leave the others waiting."""
+    uses_sdpa = compat.ATTENTION.get(model.config.get_text_config()) == "sdpa"
+    return model.device.type == "cuda" and uses_sdpa and not _is_sharded(model)
+
+
+def _is_sharded(model: Any) -> bool:
+    return hasattr(model, "unshard")

@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 import numpy as np
 import torch
@@ -38,6 +38,7 @@ _CPU_TOKENS = 4096
 
 
 class ScoredModel(LanguageModel, Protocol):
+    saves_gpu_time: ClassVar[bool]
     objective: NextTokenObjective
 
 
@@ -187,11 +188,16 @@ class AnswerScorer(Scorer):
     @functools.cached_property
     def _generator(self) -> Generator:
         assert self._limit is not None, "only then is anything generated"
+        recipe = self.recipe
+        # With a budget, running out of memory on one record must not change the batches of others.
+        # Images take memory that their tokens do not show.
+        keeps_limit = recipe.context.is_private or recipe.settings.images
         return Generator(
-            self.recipe.model,
+            recipe.model,
             self._limit,
-            stops_early=not self.recipe.context.is_private,
+            stops_early=not recipe.context.is_private,
             first_token=self.find_first_token(),
+            may_fill_gpu=recipe.saves_gpu_time and not keeps_limit,
         )
 
     @functools.cached_property
