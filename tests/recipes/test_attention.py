@@ -4,12 +4,13 @@ import random
 
 import pytest
 import torch
-from transformers import masking_utils
+from transformers import LlamaConfig, LlamaForCausalLM, masking_utils
 
-from fedtrain.recipes.training import attention
+from fedtrain.recipes.training import attention, attention_check
 from fedtrain.recipes.training.batches import RoundBatches
 from fedtrain.recipes.training.packing import find_packing_obstacle
-from tests.support.recipes.sft import a_model
+from tests.support.recipes.sft import SIZES, a_model, a_tokenizer
+from tests.support.recipes.templates import CHATML, a_chat_tokenizer
 
 LENGTHS = [6, 1, 3]
 POSITIONS = torch.cat([torch.arange(length) for length in LENGTHS])[None]
@@ -78,6 +79,32 @@ def test_a_model_whose_positions_do_not_begin_at_zero_is_not_packed():
 
     shifted.register_forward_pre_hook(start_at_two, with_kwargs=True)
     assert "other logits" in find_packing_obstacle(shifted)
+
+
+@pytest.mark.parametrize(("has_words", "vocabulary"), [(True, 300), (True, 32), (False, 300)])
+def test_packing_is_probed_with_a_sentence_if_the_model_can_read_it(has_words, vocabulary):
+    tokenizer = a_chat_tokenizer(CHATML) if has_words else a_tokenizer()
+    model, rows = LlamaForCausalLM(LlamaConfig(**SIZES | {"vocab_size": vocabulary})), []
+    model.get_input_embeddings().register_forward_pre_hook(lambda _, ids: rows.extend(ids[0]))
+    assert find_packing_obstacle(model, tokenizer) is None
+    is_readable = has_words and vocabulary >= len(tokenizer)
+    assert ["The patient" in tokenizer.decode(row) for row in rows] == [is_readable] * 2
+    assert all(len(row.unique()) >= 3 for row in rows)
+
+
+@pytest.mark.parametrize("seen", [128, 256, 512])
+def test_the_check_finds_a_kernel_that_ignores_the_later_tiles(seen):
+    def ignore_later_keys(query, key, value, row, scale):
+        blocks = [(torch.arange(length) < seen).expand(length, -1) for length in row.lengths]
+        mask = torch.block_diag(*blocks).tril()
+        attend = torch.nn.functional.scaled_dot_product_attention
+        return attend(query, key, value, mask, scale=scale).transpose(1, 2)
+
+    sizes = {"heads": 2, "key_heads": 2, "key_size": 64, "value_size": 64}
+    layer = attention.Layer(**sizes, dtype=torch.bfloat16, scale=None, has_window=False)
+    cpu = torch.device("cpu")
+    assert attention_check.find_problem(attention.attend_separately, layer, cpu) is None
+    assert "differs" in attention_check.find_problem(ignore_later_keys, layer, cpu)
 
 
 @pytest.mark.thorough

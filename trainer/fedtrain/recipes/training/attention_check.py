@@ -1,6 +1,6 @@
 """Chooses the kernel for packed rows, by comparing each with the masked result on this device."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import torch
 from torch import Tensor
@@ -23,17 +23,20 @@ KERNELS: Mapping[str, Kernel] = {
 }
 """The kernels by their names in the log, with the fastest first."""
 
-_LENGTHS = (131, 1, 5, 23)
-"""The made-up records, of which one is longer than a tile of FlashAttention."""
+_LENGTHS = (611, 1, 5, 23)
+"""The made-up records. One spans several tiles of FlashAttention, because an error in only a few
+tokens would stay within the tolerance."""
+_SHORT_LENGTHS = (131, 1, 5, 23)
 _WINDOW = 7
 
 
 def choose_attention(
-    run_pass: Callable[[], object], device: torch.device, ranks: Ranks
+    run_pass: Callable[[], object], device: torch.device, ranks: Ranks, *, thorough: bool = True
 ) -> tuple[RecordAttention | None, list[str]]:
     """The attention that works on all ranks, or None for the dense mask, and lines for the log.
 
-    Collective. `run_pass` makes a forward pass over a packed row.
+    Collective. `run_pass` makes a forward pass over a packed row. Trainings that began before 0.7.0
+    keep their choice, and so their shorter check, which is not `thorough`.
     """
     seen = RecordAttention()
     try:
@@ -46,8 +49,9 @@ def choose_attention(
     lines = [f"a layer's attention keeps its mask, because {why}" for why in sorted(seen.obstacles)]
     if not seen.layers:
         return None, lines or ["attention keeps its mask, because the model does not use SDPA"]
+    lengths = _LENGTHS if thorough else _SHORT_LENGTHS
     for name, kernel in KERNELS.items():
-        problems = (find_problem(kernel, layer, device) for layer in seen.layers)
+        problems = (find_problem(kernel, layer, device, lengths) for layer in seen.layers)
         by_rank = ranks.gather(next(filter(None, problems), None))
         failed = [rank for rank, problem in enumerate(by_rank) if problem]
         if not failed:
@@ -56,10 +60,12 @@ def choose_attention(
     return None, [*lines, "attention keeps its mask"]
 
 
-def find_problem(kernel: Kernel, layer: Layer, device: torch.device) -> str | None:
+def find_problem(
+    kernel: Kernel, layer: Layer, device: torch.device, lengths: Sequence[int] = _LENGTHS
+) -> str | None:
     """How a kernel fails for a layer, forward or backward, or None if it agrees with the mask."""
-    row = PackedRow(_LENGTHS, _WINDOW if layer.has_window else None, device)
-    *inputs, upstream = _make_up_tensors(layer, device)
+    row = PackedRow(lengths, _WINDOW if layer.has_window else None, device)
+    *inputs, upstream = _make_up_tensors(layer, sum(lengths), device)
     expected = _differentiate(_attend_masked, [one.float() for one in inputs], row, layer, upstream)
     try:
         found = _differentiate(kernel, inputs, row, layer, upstream)
@@ -75,12 +81,12 @@ def find_problem(kernel: Kernel, layer: Layer, device: torch.device) -> str | No
     return None
 
 
-def _make_up_tensors(layer: Layer, device: torch.device) -> list[Tensor]:
+def _make_up_tensors(layer: Layer, tokens: int, device: torch.device) -> list[Tensor]:
     """Queries, keys and values in the layout that models give them, and the output's gradient."""
     generator = torch.Generator().manual_seed(0)
 
     def draw(heads: int, size: int, factor: float = 1.0) -> Tensor:
-        values = factor * torch.randn(1, sum(_LENGTHS), heads, size, generator=generator)
+        values = factor * torch.randn(1, tokens, heads, size, generator=generator)
         return values.to(device, layer.dtype)
 
     # Much larger scores would make the softmax so sharp that rounding decides its gradient.

@@ -5,6 +5,7 @@ packing changes how fast a step is, and not what it learns.
 """
 
 import contextlib
+import math
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -13,9 +14,10 @@ import torch
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, Record, pad_records, widen_batch
-from fedtrain.recipes.training.loading import get_compute_dtype
+from fedtrain.recipes.training.loading import count_vocabulary, get_compute_dtype
 
 _FIRST, _SECOND = [1, 2, 3, 4], [5, 3, 1]
+_SENTENCE, _SENTENCE_TOKENS = "The patient has a cough and a mild fever.", 12
 
 
 def pack_batch(batch: Batch, *, size: int | None, tokens: int) -> list[Batch]:
@@ -66,16 +68,23 @@ def overwrite_prefix(record: Record, prefix: Sequence[int]) -> Record:
     }
 
 
-def make_up_row() -> Batch:
+def make_up_row(second: Sequence[int] = _SECOND) -> Batch:
     """A packed row of two short records and some padding, for probing a model."""
-    records = [{"input_ids": ids, "labels": ids} for ids in (_FIRST, _SECOND)]
-    (row,) = pack_batch(pad_records(records), size=None, tokens=len(_FIRST + _SECOND))
-    return widen_batch(row, 8)
+    first = _make_up_first(second)
+    records = [{"input_ids": ids, "labels": ids} for ids in (first, second)]
+    tokens = len(first) + len(second)
+    (row,) = pack_batch(pad_records(records), size=None, tokens=tokens)
+    return widen_batch(row, 8 * math.ceil(tokens / 8))
+
+
+def _make_up_first(second: Sequence[int]) -> list[int]:
+    """A record that is no shorter than `second`, because a row begins with its longest."""
+    return _FIRST * math.ceil(len(second) / len(_FIRST))
 
 
 def check_packing(model: Any) -> None:
     """Raise ContractError (BadParameter) if a record can influence the next one in its row."""
-    if _probe_row(model).has_leak:
+    if _probe_row(model, _SECOND).has_leak:
         raise ContractError(
             "BadParameter",
             f"packing: in a model of type {model.config.model_type}, a record would see the "
@@ -83,23 +92,25 @@ def check_packing(model: Any) -> None:
         )
 
 
-def find_packing_obstacle(model: Any) -> str | None:
+def find_packing_obstacle(model: Any, tokenizer: Any = None) -> str | None:
     """Why a record would give another result in a packed row than alone, or None.
 
-    Collective if the model is sharded.
+    Collective if the model is sharded. With `tokenizer`, the record is a sentence. Otherwise it has
+    arbitrary tokens, on which a trained model may magnify rounding so much that it is refused.
     """
     if model.config.is_encoder_decoder:
         return "the model has an encoder"
+    record = _SECOND if tokenizer is None else _encode_sentence(model, tokenizer)
     row, obstacle = None, None
     try:
-        row = _probe_row(model)
+        row = _probe_row(model, record)
     except torch.OutOfMemoryError:
         raise
     except (AttributeError, IndexError, RuntimeError, TypeError, ValueError) as error:
         obstacle = f"a packed row raised {describe_error(error)}"
     # This pass comes last, because FSDP needs a whole one to recover from one that failed.
     with torch.no_grad(), _evaluating(model):
-        ids = torch.tensor([_SECOND], device=model.device)
+        ids = torch.tensor([record], device=model.device)
         alone = model(input_ids=ids, use_cache=False).logits[0].float()
     if row is None:
         return obstacle
@@ -112,6 +123,14 @@ def find_packing_obstacle(model: Any) -> str | None:
     return None
 
 
+def _encode_sentence(model: Any, tokenizer: Any) -> list[int]:
+    """The tokens of an ordinary sentence, or arbitrary ones if the model lacks its words."""
+    ids: list[int] = tokenizer.encode(_SENTENCE)[:_SENTENCE_TOKENS]
+    # Unknown words all become the same token, whose embedding may be zero and so hide a leak.
+    is_varied = len(set(ids)) > len(_SECOND)
+    return ids if is_varied and max(ids) < count_vocabulary(model) else _SECOND
+
+
 class _Probe(NamedTuple):
     """The logits of a row's second record, and whether they depend on the first."""
 
@@ -119,12 +138,13 @@ class _Probe(NamedTuple):
     has_leak: bool
 
 
-def _probe_row(model: Any) -> _Probe:
+def _probe_row(model: Any, second: Sequence[int]) -> _Probe:
     """Recurrent and convolutional layers leak, and so do models that ignore the positions.
 
     Otherwise the gradient of a record's logits is exactly zero for the tokens before it.
     """
-    row, start, end = make_up_row(), len(_FIRST), len(_FIRST + _SECOND)
+    row, start = make_up_row(second), len(_make_up_first(second))
+    end = start + len(second)
     inputs = {name: row[name].to(model.device) for name in ("input_ids", "position_ids")}
     embedded: list[torch.Tensor] = []
 
