@@ -183,3 +183,21 @@ def test_4_bit_weights_train_alike_before_and_after_an_evaluation(site: Site, bf
     assert np.array_equal(site.update(before), site.update(after))
     exact, rounded = (site.exchange.receipt(task).metrics["loss"] for task in (plain, before))
     assert 1e-3 < abs(rounded / exact - 1) < 0.1
+
+
+@pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
+@pytest.mark.parametrize(
+    ("kind", "options", "warnings"),
+    [
+        ("mixtral", {"quantization": "NF4"}, 1),
+        ("mixtral", {}, 0),
+        ("llama", {"quantization": "NF4"}, 0),
+    ],
+)
+def test_a_training_warns_that_nf4_leaves_experts_unquantized(
+    site: Site, capfd: pytest.CaptureFixture[str], kind: str, options: dict[str, str], warnings: int
+) -> None:
+    a_model(kind).save_pretrained(site.base)
+    site.begin("--lora")
+    site.run(site.task(steps=1, **options))
+    assert capfd.readouterr().err.count("warning: recipe.quantization") == warnings

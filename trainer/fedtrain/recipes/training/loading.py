@@ -10,7 +10,10 @@ import torch
 from transformers import AutoTokenizer, BitsAndBytesConfig
 
 from fedtrain import compat
+from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError
+from fedtrain.log import log
+from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.mapped_weights import keep_mapped
 
@@ -60,6 +63,8 @@ def load_pretrained(
         )
         tokenizer = AutoTokenizer.from_pretrained(folder, **NO_CODE)
     _keep_4bit_layout(model)
+    if settings.quantization and get_rank() == 0:
+        _warn_of_unquantized_experts(model)
     compat.repair_llama4(model)
     mismatched = (name for name, *_ in report["mismatched_keys"])
     return model, tokenizer, {*report["missing_keys"], *mismatched}
@@ -91,6 +96,20 @@ def count_vocabulary(model: Any) -> int:
     """The number of tokens that the model can both read and predict."""
     embeddings: int = model.get_input_embeddings().weight.shape[0]
     return min(embeddings, getattr(model.get_output_embeddings(), "out_features", embeddings))
+
+
+def _warn_of_unquantized_experts(model: Any) -> None:
+    """bitsandbytes quantizes only linear layers, and a stack of experts is a bare parameter."""
+    weights = (one for name, one in model.named_parameters() if ".experts." in name)
+    stacked = sum(one.nbytes for one in weights if one.ndim == 3)
+    if not stacked:
+        return
+    share = stacked / sum(one.nbytes for one in model.parameters())
+    warning = (
+        f"recipe.quantization: NF4 leaves the experts unquantized, and they take {share:.0%} of "
+        "the model's memory; if it does not fit, use recipe.fsdp on several GPUs instead"
+    )
+    log(mark_warning(warning))
 
 
 def _build_4bit_options(dtype: torch.dtype) -> dict[str, Any]:
