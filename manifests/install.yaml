@@ -5480,8 +5480,8 @@ spec:
                   gradientCheckpointing:
                     default: false
                     description: 'Whether to always save memory by computing activations twice. Otherwise
-                      a GPU does that only if they would not fit with a margin, or with privacy.budget,
-                      and a CPU never does. Default: false.'
+                      a GPU does that only if they would not fit with a margin, and a CPU never does.
+                      Default: false.'
                     type: boolean
                   keepActivations:
                     type: boolean

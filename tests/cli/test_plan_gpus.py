@@ -80,7 +80,8 @@ def test_activations_are_kept_on_the_cards_that_have_room_for_them(plan: Planner
         ({"recipe": {"gradientCheckpointing": True}}, "recomputed"),
         ({"recipe": {"maxLength": 8192 * 2}}, "recomputed"),
         ({"recipe": {"microBatchSize": 8}}, "recomputed"),
-        (BUDGET, "recomputed"),
+        (BUDGET, "kept"),
+        (BUDGET | {"recipe": {"maxLength": 8192 * 2}}, "recomputed"),
     ],
 )
 def test_what_keeps_a_large_card_from_keeping_activations(plan: Planner, given, expected) -> None:

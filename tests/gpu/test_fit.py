@@ -88,7 +88,7 @@ def leave_free(mib):
 def run_plainly(site, task, words=()):
     """Do a task without checkpointing, packing, a search or rounded widths."""
     with site.patch.context() as patch:
-        patch.setattr(runner_module, "find_packing_obstacle", lambda _: "the test pads")
+        patch.setattr(runner_module, "find_packing_obstacle", lambda *_: "the test pads")
         patch.setattr(MicroBatches, "fit_training", lambda *_, **__: None)
         patch.setattr(MicroBatches, "round_width", lambda _, length: length)
         site.run(task, words=(*KEEP, *words))
@@ -335,7 +335,7 @@ def test_a_private_step_in_pieces_gives_the_clipped_sum_of_the_cpu(site):
         with site.patch.context() as patch:
             patch.setattr(torch.cuda, "is_available", lambda: False)
             site.run(on_cpu, words=words)
-    assert passes == {("cuda", True, True), ("cpu", False, False)}
+    assert passes == {("cuda", True, True), ("cuda", True, False), ("cpu", False, False)}
     assert len(steps) == 4
     for (found, _), (expected, _) in zip(steps[:2], steps[2:], strict=True):
         assert found.cpu().dist(expected) < 1e-3 * expected.norm()

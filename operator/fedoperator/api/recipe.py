@@ -313,7 +313,7 @@ class Recipe(Model):
 
     gradient_checkpointing: bool = False
     """Whether to always save memory by computing activations twice. Otherwise a GPU does that only
-    if they would not fit with a margin, or with privacy.budget, and a CPU never does."""
+    if they would not fit with a margin, and a CPU never does."""
 
     keep_activations: bool | None = None
     """Whether to always keep activations on a GPU, even if that needs small micro-batches or leaves

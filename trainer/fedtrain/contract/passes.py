@@ -13,6 +13,8 @@ GPU_TOKENS = 4096
 """Enough tokens to keep a GPU busy, so that a larger micro-batch would only take memory."""
 FRAGMENTATION = 1.25
 """A pass is given this multiple of what it allocates, because real ones vary in shape."""
+MAX_VECTOR_VALUES = 1 << 27
+"""The most trained weights whose gradient a private step copies into one vector, of 512 MiB."""
 
 _FEWEST_TOKENS = 128
 

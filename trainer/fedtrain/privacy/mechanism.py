@@ -39,18 +39,54 @@ def add_clipped(sums: Sequence[Tensor], gradients: Sequence[Tensor]) -> Tensor |
     pairs = [_flatten(total, part) for total, part in zip(sums, gradients, strict=True)]
     each = [_measure_rows(rows).to(sums[0].device) for _, rows in pairs]
     norms = each[0] if len(each) == 1 else vector_norm(torch.stack(each), dim=0)
-    factors = norms.clamp(min=CLIP).reciprocal_()
+    factors = _compute_factors(norms)
     not_finite: Tensor | int = 0
     if _has_exact_products(norms) and math.isfinite(norms.max()):
         parts = (torch.mv(rows.mT, factors.to(rows)) for _, rows in pairs)
     else:
         not_finite = (~norms.isfinite()).sum()
         # A factor of zero is not enough, because zero times NaN is NaN.
-        column = factors.nan_to_num_(0.0).unsqueeze(1)
+        column = factors.unsqueeze(1)
         parts = (rows.nan_to_num().mul_(column.to(rows)).sum(0) for _, rows in pairs)
     for (total, _), part in zip(pairs, parts, strict=True):
         total.add_(part.view(total.shape), alpha=CLIP)
     return not_finite
+
+
+class VectorSum:
+    """Like `add_clipped` for one record, with equally few operators for any number of tensors.
+
+    The parameters must be contiguous float32 tensors on one device. The record's vector and the sum
+    are allocated here and changed in place, so neither needs memory once somebody is drawn.
+    """
+
+    COPIES = 2
+    """Its size, as a multiple of that of the parameters."""
+
+    def __init__(self, parameters: Sequence[Tensor]) -> None:
+        self._shapes = [parameter.shape for parameter in parameters]
+        self._sizes = [parameter.numel() for parameter in parameters]
+        self._total = parameters[0].new_zeros(sum(self._sizes))
+        self._record = torch.zeros_like(self._total)
+
+    def reset(self) -> list[Tensor]:
+        """Set the sum to zero, and return a view of it for each parameter."""
+        parts = torch.split(self._total.zero_(), self._sizes)
+        return [part.view(shape) for part, shape in zip(parts, self._shapes, strict=True)]
+
+    def add_clipped(self, gradients: Sequence[Tensor]) -> Tensor:
+        """Add one record, with a tensor of shape [1, *shape] for each parameter. Returns 1 if its
+        gradient is not finite, and otherwise 0."""
+        parts = [part.view(size) for part, size in zip(gradients, self._sizes, strict=True)]
+        record = torch.cat(parts, out=self._record)
+        norms = _measure_rows(record.unsqueeze(0))
+        self._total.add_(record.nan_to_num_().mul_(_compute_factors(norms)), alpha=CLIP)
+        return (~norms.isfinite()).sum()
+
+
+def _compute_factors(norms: Tensor) -> Tensor:
+    """What scales each gradient to a norm of at most 1, or 0 if its norm is not finite."""
+    return norms.clamp(min=CLIP).reciprocal_().nan_to_num_(0.0)
 
 
 def _has_exact_products(tensor: Tensor) -> bool:

@@ -32,6 +32,8 @@ class PrivateSteps(ABC):
         trained: the parameters that the optimizer trains.
         planned, taken: number of steps in the round, and so far, also before an interruption.
         not_finite: number of gradients on this rank that were not finite, and counted as zero.
+        vector: the memory for the sum, which a caller may set before the first step if each of its
+            passes has one record.
     """
 
     def __init__(
@@ -49,6 +51,7 @@ class PrivateSteps(ABC):
         self.trained = list_trained(optimizer)
         self.planned, self.taken = planned, 0
         self.not_finite: Tensor | int = 0
+        self.vector: mechanism.VectorSum | None = None
         self._rate, self._patients, self._mutations = rate, patients, mutations
         self._model = model
         task = read_task()
@@ -96,8 +99,14 @@ class PrivateSteps(ABC):
     def add(self, gradients: Sequence[Tensor]) -> None:
         """Add records to the step, with a tensor of shape [records, *shape] for each parameter."""
         self._check_norms()
-        self._sums = self._sums or mechanism.create_sums(self.trained)
-        self.not_finite += mechanism.add_clipped(self._sums, gradients)
+        self._sums = self._sums or self._begin_sums()
+        if self.vector is None:
+            self.not_finite += mechanism.add_clipped(self._sums, gradients)
+        else:
+            self.not_finite += self.vector.add_clipped(gradients)
+
+    def _begin_sums(self) -> list[Tensor]:
+        return mechanism.create_sums(self.trained) if self.vector is None else self.vector.reset()
 
     def finish(self) -> None:
         """End the step, after its last record; collective."""
@@ -107,7 +116,7 @@ class PrivateSteps(ABC):
         for group in self.optimizer.param_groups:
             for parameter in group["params"]:
                 parameter.grad = None  # remove the gradient that has no noise
-        sums, self._sums = self._sums or mechanism.create_sums(self.trained), []
+        sums, self._sums = self._sums or self._begin_sums(), []
         self._use_sums(sums)
         self.taken += 1
 

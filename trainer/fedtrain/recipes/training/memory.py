@@ -164,7 +164,7 @@ def preserve_state(model: Any, device: torch.device, *, training: bool) -> Itera
         for weight, gradient in gradients:
             weight.grad = gradient
         for buffer, values in buffers:
-            buffer.copy_(values)
+            buffer.data.copy_(values)  # a private round would take a new version for a change
 
 
 def count_trained_bytes(model: Any) -> int:

@@ -46,6 +46,7 @@ class PrivateLoop:
             epochs=1 if settings.steps else settings.epochs,
             steps=settings.steps,
         )
+        steps.vector = self.passes.vector
         losses, count = logged = rnd.resume(optimizer=self.optimizer).get("losses", (0.0, 0))
         before, total = (rnd.number - 1) * steps.planned, settings.rounds * steps.planned
         model.train()

@@ -9,6 +9,7 @@ from torch import Tensor
 from torch.utils.checkpoint import checkpoint
 
 from fedtrain.common.silence import discard_output
+from fedtrain.privacy.mechanism import VectorSum
 from fedtrain.privacy.model_snapshot import ModelSnapshot
 from fedtrain.privacy.record_gradients import take_gradients
 from fedtrain.privacy.steps import PrivateSteps, list_trained
@@ -19,6 +20,7 @@ from fedtrain.recipes.training.groups import Grouping, differentiate_rows, pad_g
 from fedtrain.recipes.training.memory import out_of_memory_error
 from fedtrain.recipes.training.packing import overwrite_prefix
 from fedtrain.recipes.training.private_data import FailedPasses
+from fedtrain.recipes.training.private_gpu import GpuChoices, fit_private_steps
 from fedtrain.recipes.training.runner import ModelRunner
 
 
@@ -33,6 +35,12 @@ class PrivatePasses:
         self._optimizer, self._failures = optimizer, failures
         self._rehearsed = 0
         self._grouping = Grouping()
+        self._choices: GpuChoices | None = None
+
+    @property
+    def vector(self) -> VectorSum | None:
+        """The value for `PrivateSteps.vector`, after `rehearse`."""
+        return None if self._choices is None else self._choices.vector
 
     @property
     def _trained(self) -> list[Tensor]:
@@ -40,10 +48,11 @@ class PrivatePasses:
         return list_trained(self._optimizer)
 
     def rehearse(self, settings: Settings) -> None:
-        """Make the most demanding passes, so that no real record is the first to fail.
+        """Make the most demanding passes, so that no real record is the first to fail; collective.
 
         Raises ContractError (OutOfMemory).
         """
+        self.fit_gpu(settings)
         length = self.recipe.limit_length(settings.max_length)
         if length <= self._rehearsed:
             return
@@ -52,12 +61,7 @@ class PrivatePasses:
         try:
             model.train()
             self._begin_step()
-            # On a GPU, a record just below the limit is padded, and so also needs a mask.
-            padded = [length - 1] if self._micro_batches.round_width(length - 1) >= length else []
-            records = [self._objective.make_up(own) for own in (*padded, length)]
-            if prefix := self._objective.cached_prefix:
-                records.append(overwrite_prefix(records[-1], prefix))
-            for record in records:
+            for record in self._make_up_records(length):
                 with self._reserve_memory():
                     self._differentiate([record], None)
             self._grouping = self._rehearse_groups(length)
@@ -71,6 +75,42 @@ class PrivatePasses:
             model.zero_grad()
             snapshot.restore()
         self._rehearsed = length
+
+    def fit_gpu(self, settings: Settings, *, spare_copies: int = 0) -> None:
+        """Choose once how a GPU computes the steps, before it has seen a record; collective.
+
+        spare_copies: further copies of the trained weights for which to leave room.
+        """
+        if not self.recipe.saves_gpu_time or not self._micro_batches.needs_fitting:
+            return
+        if self._choices is not None:
+            self._choices.apply(self._runner)
+            return
+        length = self.recipe.limit_length(settings.max_length)
+        records = self._make_up_records(length)
+        # A record without padding has no mask, and may get a kernel that keeps more activations.
+        widths = {self._micro_batches.round_width(own) for own in range(2, length + 1)}
+        unpadded = max((width for width in widths if width <= length), default=length)
+        if unpadded < length:
+            records.append(self._objective.make_up(unpadded))
+
+        def run_passes() -> None:
+            self._begin_step()
+            for record in records:
+                self._differentiate([record], None)
+
+        copies = spare_copies + (0 if self._optimizer.state else 2)  # AdamW's moments
+        self._choices = fit_private_steps(
+            self._runner, self._trained, run_passes, length=length, copies=copies
+        )
+
+    def _make_up_records(self, length: int) -> list[Record]:
+        # On a GPU, a record just below the limit is padded, and so also needs a mask.
+        padded = [length - 1] if self._micro_batches.round_width(length - 1) >= length else []
+        records = [self._objective.make_up(own) for own in (*padded, length)]
+        if prefix := self._objective.cached_prefix:
+            records.append(overwrite_prefix(records[-1], prefix))
+        return records
 
     def _rehearse_groups(self, length: int) -> Grouping:
         """How records of at most `length` tokens will share passes, if they can."""
@@ -97,10 +137,11 @@ class PrivatePasses:
     @contextlib.contextmanager
     def _reserve_memory(self, gradients: int = 0) -> Iterator[None]:
         """A step also holds the sum of the gradients, and AdamW's two moments."""
+        sums = int(self.vector is None)
         reserved = [
             torch.zeros_like(weight, dtype=torch.float32)
             for weight in self._trained
-            for _ in range(1 if self._optimizer.state.get(weight) else 3)
+            for _ in range(sums if self._optimizer.state.get(weight) else sums + 2)
         ]
         reserved.append(torch.zeros(gradients, sum(one.numel() for one in self._trained)))
         yield

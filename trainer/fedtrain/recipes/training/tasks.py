@@ -106,6 +106,14 @@ class PrivateTasks(Tasks):
         self._task = runner.recipe.context.task
         self.loop = PrivateLoop(runner, self._task)
 
+    def evaluate(self, model: Any) -> dict[str, Any]:
+        settings = self._recipe.settings
+        if self._recipe.context.is_resident and not settings.evaluate_only:
+            # What test records leave in the GPU's memory must not decide how later rounds train.
+            # Those will copy the weights for `MutationCheck`, and perhaps for the strategy.
+            self.loop.passes.fit_gpu(settings, spare_copies=2)
+        return super().evaluate(model)
+
     def _begin_round(self, rnd: Round) -> Split:
         settings = self._recipe.settings
         self.loop.passes.rehearse(settings)
