@@ -20,6 +20,7 @@ from fedtrain.errors import FedtrainError
 from fedtrain.participant import devices, seeds
 from fedtrain.participant.round import trust_frozen_base
 from fedtrain.recipes.settings import Settings
+from fedtrain.recipes.training.bandwidth import log_bandwidth
 from fedtrain.recipes.training.context import TaskContext, read_context
 from fedtrain.recipes.training.loading import has_fast_bf16
 from fedtrain.recipes.training.model_files import prepare_files
@@ -77,6 +78,7 @@ def train(
         packing=settings.packing,
         fsdp=settings.fsdp,
     )
+    log_bandwidth(runner.device)
     files = prepare_files(recipe)
     records = OwnRecords(recipe, temporary)
     tasks = PrivateTasks(runner, records) if context.has_budget else OrdinaryTasks(runner, records)
