@@ -1,1 +1,1 @@
-"""Counts the work in a step of LoRA on a simulated GPU, for fedtrain and for TRL."""
+"""Compares a step of LoRA with TRL's: its time on a real GPU, or its work on a simulated one."""

@@ -1,34 +1,33 @@
-"""Prints the work in a step of LoRA on Llama 8B, counted on a simulated GPU of 80 GB.
+"""Compares a step of LoRA on Llama 8B with TRL's.
 
-It exits with 1 unless fedtrain's default settings run only varlen attention, with under 3% of
-padding and at most 1.07 times the FLOPs of TRL's best setting.
+On a real GPU, it prints the paths that fedtrain chose and each system's tokens a second, with as
+many layers as fit. The model is random, and takes up to 16 GB in TMPDIR.
 
-python -m benchmarks.gpu_steps                            # all rows, in several minutes
+Otherwise it counts the work on a simulated GPU of 80 GB. It then exits with 1 unless fedtrain's
+default settings run only varlen attention, with under 3% of padding and at most 1.07 times the
+FLOPs of TRL's best setting. With all layers, they must also take at most 0.85 of the roofline time
+of that setting and of fedtrain 0.6.0.
+
+python -m benchmarks.gpu_steps                               # the first four rows, in minutes
 python -m benchmarks.gpu_steps default trl-best --layers 2   # a quick look
 """
 
 import argparse
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from benchmarks.gpu_memory.measure import run_hollow
 from benchmarks.gpu_memory.rows import LLAMA_8B
 from benchmarks.gpu_steps.counts import Counts
+from benchmarks.gpu_steps.real_card import compare_speeds
 from benchmarks.gpu_steps.records import draw_lengths
+from benchmarks.gpu_steps.rows import ROWS, USUAL_ROWS, WITHOUT_LIGER, describe_row
+from devcluster.simulated_gpu.__main__ import has_real_gpu
 
 CARD = 81_000
 """In MiB."""
-MAX_PADDING, MAX_FLOPS_RATIO = 0.03, 1.07
-_BEST = {"padding_free": True, "gradient_checkpointing": False, "max_length": None}
-ROWS: dict[str, tuple[str, str, Mapping[str, Any]]] = {
-    "default": ("fedtrain", "default", {}),
-    "recompute": ("fedtrain", "`gradientCheckpointing: true`", {"gradientCheckpointing": True}),
-    "padded": ("fedtrain", "`microBatchSize: 4`", {"microBatchSize": 4}),
-    "trl-default": ("TRL", "default", {}),
-    "trl-best": ("TRL", "padding-free, activations kept", _BEST),
-}
-"""Each row's system, its title, and its fields of `spec.recipe` or of `SFTConfig`."""
+MAX_PADDING, MAX_FLOPS_RATIO, MAX_ROOFLINE_RATIO = 0.03, 1.07, 0.85
 
 
 def measure_row(name: str, config: Mapping[str, Any]) -> Counts:
@@ -43,13 +42,14 @@ def compute_padding(counts: Counts) -> float:
 
 
 def format_row(name: str, counts: Counts) -> str:
-    system, title, _ = ROWS[name]
     cells = [
-        f"{system}, {title}",
-        f"{compute_padding(counts):.1%}",
+        describe_row(name),
+        f"{1000 * counts.roofline / counts.steps:,.0f}",
+        f"{counts.operators / counts.steps:,.0f}",
         f"{counts.flops / counts.steps / 1e12:.1f}",
-        f"{counts.attention_flops / counts.steps / 1e12:.1f}",
+        f"{counts.traffic / counts.steps / 1e9:,.0f}",
         f"{counts.other_traffic / counts.steps / 1e9:,.0f}",
+        f"{compute_padding(counts):.1%}",
         f"{counts.peak / 2**30:.1f}",
         ", ".join(sorted(counts.forward)),
         "recomputed" if sum(counts.forward.values()) > counts.backward else "kept",
@@ -69,6 +69,34 @@ def list_misses(ours: Counts, best: Counts | None) -> list[str]:
     return misses
 
 
+def list_roofline_misses(results: Mapping[str, Counts]) -> list[str]:
+    misses = []
+    for name in sorted(results.keys() & {"released", "trl-best"}):
+        ratio = results["default"].roofline / results[name].roofline
+        if ratio > MAX_ROOFLINE_RATIO:
+            misses.append(f"fedtrain needs {ratio:.2f} of the roofline time of the row {name}")
+    return misses
+
+
+def compare_counts(names: Sequence[str], config: Mapping[str, Any]) -> int:
+    """Print the rows' work on a simulated GPU, and return 1 if fedtrain misses a goal."""
+    print(f"These are counts on a simulated GPU.\n{WITHOUT_LIGER}\n")
+    work = "Roofline, ms | Operators | TFLOP | Traffic, GB | Element-wise, GB | Padding | Peak, GiB"
+    print(f"| One step | {work} | Attention | Activations |\n{'|---' * 10}|")
+    results = {}
+    for name in names:
+        results[name] = measure_row(name, config)
+        print(format_row(name, results[name]), flush=True)
+    if "default" not in results:
+        return 0
+    misses = list_misses(results["default"], results.get("trl-best"))
+    if config == LLAMA_8B:  # with fewer layers, the loss takes more of a step
+        misses += list_roofline_misses(results)
+    for miss in misses:
+        print(miss, file=sys.stderr)
+    return 1 if misses else 0
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.gpu_steps",
@@ -76,24 +104,17 @@ def main() -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(ROWS)}")
-    parser.add_argument("--layers", type=int, default=32, metavar="N", help="(default: 32)")
+    parser.add_argument("--layers", type=int, default=32, metavar="N", help="at most (default: 32)")
+    parser.add_argument("--simulated", action="store_true", help="count even if there is a GPU")
     options = parser.parse_args()
     if unknown := set(options.rows) - ROWS.keys():
         parser.error(f"{min(unknown)} is not one of {', '.join(ROWS)}")
     if options.layers < 1:
         parser.error("--layers must be 1 or more")
-    work = "Padding | TFLOP | In attention | Other traffic, GB | Peak, GiB"
-    print(f"| One step | {work} | Attention | Activations |\n{'|---' * 8}|")
-    results = {}
-    for name in options.rows or ROWS:
-        results[name] = measure_row(name, LLAMA_8B | {"num_hidden_layers": options.layers})
-        print(format_row(name, results[name]), flush=True)
-    misses = (
-        list_misses(results["default"], results.get("trl-best")) if "default" in results else []
-    )
-    for miss in misses:
-        print(miss, file=sys.stderr)
-    return 1 if misses else 0
+    names, config = options.rows or USUAL_ROWS, LLAMA_8B | {"num_hidden_layers": options.layers}
+    if not options.simulated and has_real_gpu():
+        return compare_speeds(names, config)
+    return compare_counts(names, config)
 
 
 if __name__ == "__main__":

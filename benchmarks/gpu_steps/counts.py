@@ -62,7 +62,8 @@ class _Counter(TorchDispatchMode):
     def __torch_dispatch__(self, op: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         counts, name, kwargs = self._counts, op._opname, kwargs or {}
         result = op(*args, **kwargs)
-        tensors = [one for one in tree_leaves((args, kwargs, result)) if torch.is_tensor(one)]
+        read = [value for key, value in kwargs.items() if key != "out"]  # `out` is the result
+        tensors = [one for one in tree_leaves((args, read, result)) if torch.is_tensor(one)]
         moves_nothing = op.is_view or "empty" in name or name in ("_unsafe_view", "record_stream")
         if moves_nothing or not any(tensor.is_cuda for tensor in tensors):
             return result

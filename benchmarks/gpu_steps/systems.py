@@ -1,11 +1,11 @@
-"""Trains one epoch with one system on a hollow simulated GPU, and prints its counts as JSON."""
+"""Trains with each system. As a program, it counts one epoch on a hollow GPU and prints JSON."""
 
 import contextlib
 import dataclasses
 import json
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -21,19 +21,30 @@ from benchmarks.gpu_memory.checkpoint import write_checkpoint
 from benchmarks.gpu_memory.rows import Row
 from benchmarks.gpu_steps.counts import Counts
 from benchmarks.gpu_steps.records import BATCH_SIZE, MAX_LENGTH, STEPS, write_records
+from benchmarks.gpu_steps.rows import RELEASED, RELEASED_READING
+from devcluster import simulated_gpu
+from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 
+Meter = Callable[[], contextlib.AbstractContextManager[None]]
+"""Counts or times the step that runs in its block."""
 
-def train_with_fedtrain(folder: Path, fields: Mapping[str, Any], counts: Counts) -> None:
+
+def train_with_fedtrain(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
     take_step = OrdinaryLoop._take_step
 
-    def take_counted_step(*args: Any) -> Any:
-        with counts.count_step():
+    def take_measured_step(*args: Any) -> Any:
+        with meter():
             return take_step(*args)
 
-    recipe = {"steps": STEPS, "maxLength": MAX_LENGTH, **fields}
-    with mock.patch.object(OrdinaryLoop, "_take_step", take_counted_step):
+    recipe = {"steps": steps, "maxLength": MAX_LENGTH, **fields}
+    with mock.patch.object(OrdinaryLoop, "_take_step", take_measured_step):
         rank.run_recipe(Row(title="", config={}, recipe=recipe, records=BATCH_SIZE), folder)
+
+
+def train_as_released(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
+    with mock.patch.object(TaskContext, "read_reading", return_value=RELEASED_READING):
+        train_with_fedtrain(folder, fields, steps, meter)
 
 
 def attend_like_flash(
@@ -48,15 +59,15 @@ def attend_like_flash(
     return attended[None], None
 
 
-def train_with_trl(folder: Path, fields: Mapping[str, Any], counts: Counts) -> None:
+def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
     import trl  # it patches Transformers, so fedtrain's rows must not import it
     from trl.kernels import chunked_logprob
 
     step = contextlib.ExitStack()
 
-    class CountSteps(transformers.TrainerCallback):
+    class MeasureSteps(transformers.TrainerCallback):
         def on_step_begin(self, *_: Any, **__: Any) -> None:
-            step.enter_context(counts.count_step())
+            step.enter_context(meter())
 
         def on_step_end(self, *_: Any, **__: Any) -> None:
             step.close()
@@ -71,32 +82,38 @@ def train_with_trl(folder: Path, fields: Mapping[str, Any], counts: Counts) -> N
     library: Any = trl
     trainer = library.SFTTrainer(
         base,
-        library.SFTConfig(str(folder), max_steps=STEPS, save_strategy="no", **{**common, **fields}),
+        library.SFTConfig(str(folder), max_steps=steps, save_strategy="no", **{**common, **fields}),
         train_dataset=records,
         processing_class=transformers.AutoTokenizer.from_pretrained(folder / "base"),
         peft_config=peft.LoraConfig(r=8, target_modules="all-linear", task_type="CAUSAL_LM"),
-        callbacks=[CountSteps()],
+        callbacks=[MeasureSteps()],
     )
-    # The simulation cannot run the two Triton kernels of TRL's loss. Each passes once over a tile
-    # of logits, and so do these. The products around them stay as they are.
-    with mock.patch.multiple(
-        chunked_logprob,
-        _use_triton=lambda _: False,
-        _forward_tile=lambda tile, *_, **__: tile.amax(1),
-        _backward_tile=lambda tile, *_, **__: tile.neg_(),
-    ):
+    stand_ins: dict[str, Any] = {}
+    if simulated_gpu.is_active():  # it cannot run the two Triton kernels of TRL's loss
+        stand_ins["_use_triton"] = lambda _: False
+    if simulated_gpu.is_hollow():
+        # Each kernel passes once over a tile of logits, and so do these, unlike TRL's fallback.
+        stand_ins["_forward_tile"] = lambda tile, *_, **__: tile.amax(1)
+        stand_ins["_backward_tile"] = lambda tile, *_, **__: tile.neg_()
+    elif simulated_gpu.is_active():  # no CPU kernel adds a product of bfloat16 to float32
+        stand_ins["_MM_OUT_DTYPE"] = False
+    with contextlib.ExitStack() as patches:
+        for name, stand_in in stand_ins.items():
+            patches.enter_context(mock.patch.object(chunked_logprob, name, stand_in))
         trainer.train()
+
+
+SYSTEMS = {"fedtrain": train_with_fedtrain, RELEASED: train_as_released, "TRL": train_with_trl}
 
 
 def main() -> None:
     system, fields, config = json.loads(sys.argv[1])
-    train = {"fedtrain": train_with_fedtrain, "TRL": train_with_trl}[system]
     counts = Counts()
     with tempfile.TemporaryDirectory() as name, contextlib.redirect_stdout(sys.stderr):
         folder = Path(name)
         write_checkpoint(config, folder / "base", torch.bfloat16)
         write_records(folder / "train.jsonl")
-        train(folder, fields, counts)
+        SYSTEMS[system](folder, fields, STEPS, counts.count_step)
     print(json.dumps(dataclasses.asdict(counts)))
 
 

@@ -1,12 +1,14 @@
 """The benchmark of a step's work counts correctly, and notices when fedtrain wastes some."""
 
 import dataclasses
+import re
 
 import pytest
 import torch
 
 from benchmarks.gpu_memory.rows import describe_model
-from benchmarks.gpu_steps.__main__ import format_row, list_misses, measure_row
+from benchmarks.gpu_steps import real_card
+from benchmarks.gpu_steps.__main__ import format_row, list_misses, list_roofline_misses, measure_row
 from benchmarks.gpu_steps.counts import Counts, describe_attention
 from benchmarks.gpu_steps.records import STEPS, draw_lengths
 
@@ -46,6 +48,52 @@ def test_each_goal_can_be_missed(change) -> None:
     ours = Counts(positions=round(TOKENS * 1.02), flops=106, forward={"varlen": 6})
     assert not list_misses(ours, Counts(flops=100))
     assert len(list_misses(dataclasses.replace(ours, **change), Counts(flops=100))) == 1
+
+
+@pytest.mark.parametrize("other", ["released", "trl-best"])
+def test_the_goal_for_the_roofline_can_be_missed(other: str) -> None:
+    assert not list_roofline_misses({"default": Counts(roofline=84), other: Counts(roofline=100)})
+    assert list_roofline_misses({"default": Counts(roofline=86), other: Counts(roofline=100)})
+
+
+@pytest.mark.gpu
+def test_a_product_counts_the_same_wherever_its_result_goes() -> None:
+    total, left, right = (torch.ones(shape, device="cuda") for shape in [(2, 5), (2, 3), (5, 3)])
+    counts = Counts()
+    with counts.count_step():
+        total.addmm(left, right.T)
+        total.addmm_(left, right.T)
+        torch.addmm(total, left, right.T, out=total)
+    assert (counts.operators, counts.flops) == (3, 3 * 2 * (2 * 3 * 5))
+    assert (counts.traffic, counts.other_traffic) == (3 * 4 * (10 + 6 + 15 + 10), 0)
+
+
+@pytest.mark.gpu
+def test_a_card_gets_the_chosen_paths_and_both_speeds(capsys: pytest.CaptureFixture[str]) -> None:
+    config = describe_model("llama", 32, 32, 64, 1, 1)
+    code = real_card.compare_speeds(["default", "trl-best"], config)
+    printed = capsys.readouterr()
+    assert code == 0, printed.err
+    assert "attention within records uses varlen_attn" in printed.out
+    assert re.findall(r"\| (\w+), [^|]+ \| [1-9][\d,]* \|", printed.out) == ["fedtrain", "TRL"]
+
+
+@pytest.mark.parametrize(("fitting", "code"), [(3, 0), (0, 1)])
+def test_all_rows_lose_layers_until_each_fits(monkeypatch, capsys, fitting: int, code: int) -> None:
+    tried = []
+
+    def run_on_small_card(action, _, subject, *__):
+        if action == "prepare":
+            tried.append(subject["num_hidden_layers"])
+            return {"card": "small", "layers": tried[-1]}, ""
+        if subject == "fedtrain" and tried[-1] > fitting:
+            return None, ""
+        return {"speed": 600 / tried[-1], "peak": 0}, ""
+
+    monkeypatch.setattr(real_card, "run_on_card", run_on_small_card)
+    assert real_card.compare_speeds(["default", "trl-best"], {"num_hidden_layers": 5}) == code
+    assert tried[-1] == max(fitting, 1)
+    assert capsys.readouterr().out.count("| 200 |") == (2 if fitting else 0)
 
 
 @pytest.mark.gpu
