@@ -239,9 +239,6 @@ class _Step:
     def _count_saved(self) -> int:
         """The bytes per token that a block saves for its backward pass."""
         model, family = self.model, self.model.family
-        normed = family.norms * model.hidden + family.norms_heads * (model.queries + model.keys)
-        # A norm saves its input in float32, and RMSNorm its result too if its weight is trained.
-        norms = normed * (4 + self.state * (self.is_full and family.is_gated))
         # With a mask, keys and values are repeated for all heads, and each block has its own mask.
         repeated = 2 * model.queries + (self.bias or self.width)
         attention = 2 * (2 * model.queries + (repeated if self.has_mask else 2 * model.keys))
@@ -259,7 +256,21 @@ class _Step:
         experts, learns = model.experts, self.is_full or self.adapts_experts
         routed = (3 + learns) * experts.inner + (1 + learns) * model.hidden
         mlp = activation * model.inner + self.state * experts.active * routed
-        return norms + attention + dropout + mlp + 2 * self._count_inputs()
+        return self._count_norms() + attention + dropout + mlp + 2 * self._count_inputs()
+
+    def _count_norms(self) -> int:
+        """The bytes per token that a block's norms save."""
+        model, family = self.model, self.model.family
+        states = family.norms * model.hidden
+        heads = family.norms_heads * (model.queries + model.keys)
+        # A norm saves its input in float32, and RMSNorm its result too if its weight is trained.
+        unfused = 4 + self.state * (self.is_full and family.is_gated)
+        may_fuse = (family.is_gated or family.is_t5) and not family.offsets_norms
+        # With recomputing, the estimate also covers a card whose check refuses the fused norm.
+        if not may_fuse or self.setup.private or not self.setup.keeps_activations:
+            return (states + heads) * unfused
+        # The fused norm saves only its input, which must have the dtype of its weight.
+        return states * self.state + heads * (unfused if self.has_wide_weights else 2)
 
     def _count_inputs(self) -> int:
         """The values per token that linear layers save for the gradients of their weights."""

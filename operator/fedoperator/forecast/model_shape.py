@@ -42,6 +42,7 @@ class Family:
         layout: how a block is built, named after the best-known model that has it.
         norms, norms_heads: a block's norms of the hidden state, and whether it has two more for
             queries and keys.
+        offsets_norms: whether its RMS norms add 1 to their weights, and so are not fused.
         keeps_mask: whether packed rows need a dense mask, because of dropout or a soft cap.
         defaults: what Transformers assumes if config.json leaves a field out.
         names: the family's own names for fields.
@@ -50,6 +51,7 @@ class Family:
     layout: Literal["llama", "phi3", "gpt2", "bert", "distilbert", "t5", "flan", "bart"] = "llama"
     norms: int = 2
     norms_heads: bool = False
+    offsets_norms: bool = False
     keeps_mask: bool = False
     defaults: Mapping[str, Any] = field(default_factory=dict)
     names: Mapping[str, str] = field(default_factory=dict)
@@ -100,9 +102,11 @@ FAMILIES: Mapping[str, Family] = {
     "qwen2_moe": Family(defaults={"num_key_value_heads": 16}),
     "qwen3": Family(norms_heads=True, defaults={"num_key_value_heads": 32, "head_dim": 128}),
     "qwen3_moe": Family(norms_heads=True, defaults={"num_key_value_heads": 4}, names=_ROUTED),
-    "gemma": Family(defaults={**_GEMMA, "num_key_value_heads": 16}),
-    "gemma2": Family(norms=4, keeps_mask=True, defaults=_GEMMA | _WINDOW),
-    "gemma3_text": Family(norms=4, norms_heads=True, defaults=_GEMMA | _GEMMA3 | _WINDOW),
+    "gemma": Family(offsets_norms=True, defaults={**_GEMMA, "num_key_value_heads": 16}),
+    "gemma2": Family(norms=4, keeps_mask=True, offsets_norms=True, defaults=_GEMMA | _WINDOW),
+    "gemma3_text": Family(
+        norms=4, norms_heads=True, offsets_norms=True, defaults=_GEMMA | _GEMMA3 | _WINDOW
+    ),
     "phi3": Family(layout="phi3"),
     "gpt2": Family(
         layout="gpt2",
