@@ -135,6 +135,8 @@ class _Step:
     def __init__(self, model: ModelShape, setup: Setup) -> None:
         self.model, self.setup = model, setup
         self.is_full, self.is_sharded = setup.rank is None, setup.shards > 1
+        # A private step skips PEFT's casts, but the least memory must also cover its Alone.
+        self.casts_inputs = setup.private and not setup.keeps_activations
         self.parameters = model.count_parameters(with_head=setup.has_head)
         self.block = model.block_linears + model.block_experts
         blocks = model.all_linears + model.layers * model.block_experts
@@ -274,7 +276,7 @@ class _Step:
 
     def _count_inputs(self) -> int:
         """The values per token that linear layers save for the gradients of their weights."""
-        if self.setup.private and not self.is_full:  # PEFT casts each input, so no two share it
+        if self.casts_inputs and not self.is_full:  # PEFT casts each input, so no two share it
             return sum(linear.inputs for linear in self.adapted)
         trained = self.model.linears if self.is_full else self.adapted
         linears = [linear for linear in trained if linear.source != "attention"]
@@ -286,8 +288,8 @@ class _Step:
         """The bytes per token of the gradients that exist at once in a block's widest part."""
         model, experts = self.model, self.model.experts
         # The gradient of the activation's result replaces it, and each of its inputs gets one.
-        # Before that, LoRA adds a gradient in bfloat16, which a private step casts to float32.
-        adapted = 6 if self.setup.private else 4
+        # Before that, LoRA adds a gradient in bfloat16, which PEFT may cast to float32.
+        adapted = 6 if self.casts_inputs else 4
         dense = (2 * (1 + model.family.is_gated) if self.is_full else adapted) * model.inner
         routed = self.state * experts.active * 2 * max(experts.inner, model.hidden)
         # A trained bias has a gradient for each row, before and after the mask is applied.
