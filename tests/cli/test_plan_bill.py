@@ -81,10 +81,23 @@ def test_every_start_reads_the_base_model(plan, pods, starts):
 )
 def test_the_suggested_change_saves_what_it_says(plan, before, field, after):
     bare = [{"name": name, "data": {"claimName": name}} for name in ("north", "south")]
-    old, new = (price(plan, participants=bare, **changes) for changes in (before, after))
+    given = {"participants": bare, "trainer": with_gpus(1)}
+    old, new = (price(plan, **given, **changes) for changes in (before, after))
     assert field in old["saving"]["change"]
     saved = old["gpu_hours"] - new["gpu_hours"]
     assert old["saving"]["gpu_hours"] == pytest.approx(saved, rel=0.01)
+
+
+def test_fewer_gpus_save_the_time_that_the_others_would_wait(plan):
+    four, one = price(plan), price(plan, "--tokens-per-second", "10k", trainer=with_gpus(1))
+    saved = four["gpu_hours"] - one["gpu_hours"]
+    assert four["saving"]["gpu_hours"] == pytest.approx(saved, rel=0.05)
+
+
+@pytest.mark.parametrize(("deadline", "warns"), [("1m", True), ("2m", False)])
+def test_steps_that_outlast_the_deadline_get_a_warning(plan, deadline, warns):
+    remarks = read(plan, *WORK, quorum={"deadline": deadline})["remarks"]
+    assert ("quorum.deadline" in str(remarks)) == warns
 
 
 def test_residents_that_are_not_invited_cost_without_training(plan):

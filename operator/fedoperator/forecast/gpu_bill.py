@@ -82,6 +82,10 @@ def estimate_cost(spec: TrainingSpec, needs: Forecast, times: Durations, disk: f
         savings.append(Saving(change, gpus * saved / _HOUR))
     if spec.pods != "Resident":
         savings.append(Saving("set pods: Resident", hours - _price_resident(spec, needs, times)))
+    if (each := _count_replicas(spec)) > 1:
+        waiting = seconds[_STARTS] + seconds[_BASE] + seconds[_BETWEEN]
+        change = f"use one GPU for each participant, whose steps take up to {each} times as long"
+        savings.append(Saving(change, (gpus - gpus / each) * waiting / _HOUR))
     best = max(savings, key=lambda one: one.gpu_hours)
     return Cost(
         seconds={name: part for name, part in seconds.items() if part},
@@ -89,6 +93,14 @@ def estimate_cost(spec: TrainingSpec, needs: Forecast, times: Durations, disk: f
         share=training_gpus * seconds[_STEPS] / _HOUR / hours,
         saving=best if best.gpu_hours >= _NOTICEABLE_SHARE * hours else None,
     )
+
+
+def _count_replicas(spec: TrainingSpec) -> int:
+    """The GPUs of each party, if all have equally many and one could do their work, or else 1."""
+    counts = {sum_gpus(spec, [party]) for party in spec.parties}
+    if spec.recipe is None or spec.recipe.fsdp or spec.recipe.duration or len(counts) > 1:
+        return 1
+    return counts.pop()
 
 
 def _time_parts(spec: TrainingSpec, needs: Forecast, times: Durations) -> dict[str, float]:
@@ -144,4 +156,7 @@ def _list_shortcuts(
         yield f"set evaluation.every: {2 * spec.evaluation.every}", fewer_evaluations
     if spec.rounds > 1:
         saved = spec.rounds // 2 * (restart + seconds[_BETWEEN] / spec.rounds) + fewer_evaluations
-        yield "halve rounds and double their length, which may cost accuracy", saved
+        yield (
+            "halve rounds and double their epochs, steps or duration, which may cost accuracy",
+            saved,
+        )

@@ -203,7 +203,10 @@ def run(options: argparse.Namespace) -> int:
                 spec, needs, model, site, training=seconds, disk=disk, line=over_line
             )
         elif options.tokens_per_second and model is None:
-            raise UsageError(f"--tokens-per-second needs the model's size; {model_size.UNKNOWN}")
+            raise UsageError(
+                "--tokens-per-second needs the model's size; set HF_TOKEN for a gated base model, "
+                f"give its config.json as --model, or {model_size.UNKNOWN}"
+            )
     lacks_line = over_line is None and any(one.site for one in spec.participants)
     inputs = bill.Inputs(
         work=work,
@@ -228,6 +231,7 @@ def run(options: argparse.Namespace) -> int:
         remarks += costs.warn_of_little_memory(spec, site)
     remarks += costs.warn_of_missing_requests(spec, seen.defaults if seen else None)
     remarks += bill.warn_of_restarts(spec, inputs)
+    remarks += bill.warn_of_short_deadline(spec, seconds)
     remarks += costs.remind_of_resident_agents(spec)
     if spec.strategy.is_custom:
         remarks.append("not counted: your strategy's slots, each of which is as large as the model")

@@ -7,6 +7,7 @@ import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from fedoperator.api.base import parse_duration
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.plan.line import format_seconds
 from fedoperator.common.errors import UsageError
@@ -126,6 +127,15 @@ def warn_of_restarts(spec: TrainingSpec, given: Inputs) -> Iterator[str]:
         )
 
 
+def warn_of_short_deadline(spec: TrainingSpec, training: float | None) -> Iterator[str]:
+    deadline = spec.quorum.deadline
+    if deadline and training and training > parse_duration(deadline).total_seconds():
+        yield (
+            f"warning: a round's steps take {format_seconds(training)}, so they miss "
+            f"quorum.deadline ({deadline}); raise it, or shorten the rounds"
+        )
+
+
 def _list_gpus(spec: TrainingSpec) -> list[int]:
     return [gpu_bill.sum_gpus(spec, [one]) for one in spec.participants]
 
@@ -169,7 +179,7 @@ def _advise_on_batch(spec: TrainingSpec, work: Work) -> Iterator[str]:
         enough = gpus * math.ceil(_ENOUGH_TOKENS / length)
         yield (
             f"with records of {length:,} tokens, a step gives each of {gpus} GPUs only {each:,} "
-            f"tokens; set recipe.batchSize: {enough}, or use fewer GPUs"
+            f"tokens; set recipe.batchSize: {enough} if enough steps remain, or use fewer GPUs"
         )
 
 
@@ -198,7 +208,7 @@ def _list_omissions(spec: TrainingSpec, given: Inputs) -> Iterator[str]:
     assert spec.recipe is not None, "only a recipe's rounds have a time"
     yield from ("downloading images and the base model", "tokenizing", "failures")
     if given.base is None:
-        yield "loading the base model, whose size is unknown"
+        yield "loading and storing the base model, whose size is unknown"
     if given.lacks_line:
         yield "the sites' transfers"
     if spec.key_holders:
