@@ -267,11 +267,13 @@ def test_a_training_that_a_released_operator_started_keeps_its_jobs(tmp_path):
         "print(json.dumps([{w.key.role: jobs.build_job(w, 'controller')"
         " for w in workloads(training_of(d), 1)} for d in json.load(sys.stdin)]))"
     )
+    # Today's helper imports modules that have moved since.
+    unpack_release("900416c5", tmp_path / "helper", "tests/support")
     released = subprocess.check_output(
         [sys.executable, "-c", program],
         input=json.dumps(documents).encode(),
         env=os.environ | {"PYTHONPATH": unpack_release("8316e6ec", tmp_path / "released")},
-        cwd=ROOT,
+        cwd=tmp_path / "helper",
         timeout=120,
     )
     defaults = CHART.replace(image_pull_secrets=[])
