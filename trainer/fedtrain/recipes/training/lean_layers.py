@@ -94,7 +94,7 @@ def is_plain_lora(layer: Any) -> bool:
         return False
     a, b, dropout = layer.lora_A[names[0]], layer.lora_B[names[0]], layer.lora_dropout[names[0]]
     return (
-        type(a) is type(b) is nn.Linear
+        all(type(factor) is nn.Linear for factor in (a, b))
         and type(dropout) is nn.Identity
         and b.bias is None
         and not base.weight.requires_grad
