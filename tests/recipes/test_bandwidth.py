@@ -19,6 +19,7 @@ bandwidth.time = types.SimpleNamespace(perf_counter=iter([0, 900, 900, 901, 901,
 
 @pytest.mark.processes
 @pytest.mark.linux
+@pytest.mark.release
 def test_a_slow_network_is_logged_once_and_fails_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
