@@ -1,4 +1,4 @@
-"""A training that 0.5.0 began keeps that version's arithmetic, and so ends with its digest."""
+"""A training that a release began keeps that version's arithmetic, and so ends with its digest."""
 
 import shutil
 import signal
@@ -10,19 +10,27 @@ import yaml
 
 from benchmarks.harness.coordinator import PATHS, until
 from devcluster import simulated_gpu
+from tests.support.recipes.images import ImageSite
 from tests.support.recipes.sft import Site
 from tests.support.releases import RELEASES, unpack_release
 
 pytestmark = [pytest.mark.gpu, pytest.mark.release]
 
+CASES = {
+    "0.5.0-two ranks on the CPU": (RELEASES[6], 0, 2, {}),
+    "0.5.0-one GPU": (RELEASES[6], 1, 1, {}),
+    "0.5.0-two GPUs": (RELEASES[6], 2, 2, {"packing": True, "fsdp": True}),
+    "0.6.0-one GPU": (RELEASES[7], 1, 1, {}),
+    # The simulation has no convolutions, which a vision tower needs.
+    "0.6.0-images on the CPU": (RELEASES[7], 0, 1, {"images": True, "maxLength": 256}),
+}
 
-@pytest.mark.parametrize(
-    ("gpus", "ranks", "settings"),
-    [(0, 2, {}), (1, 1, {}), (2, 2, {"packing": True, "fsdp": True})],
-    ids=["two ranks on the CPU", "one GPU", "two GPUs"],
-)
-def test_it_ends_with_the_digest_of_that_version(tmp_path, monkeypatch, gpus, ranks, settings):
-    released, site = unpack_release(RELEASES[6], tmp_path / "released"), Site(tmp_path, monkeypatch)
+
+@pytest.mark.parametrize("case", CASES)
+def test_it_ends_with_the_digest_of_that_version(tmp_path, monkeypatch, case):
+    commit, gpus, ranks, settings = CASES[case]
+    released = unpack_release(commit, tmp_path / "released")
+    site = (ImageSite if "images" in settings else Site)(tmp_path, monkeypatch)
     site.exchange.stop()
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     environment = simulated_gpu.build_environment(count=gpus)

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from devcluster import simulated_gpu
 from fedtrain.contract import BASE_ENV, DATA_ENV, ROOT_ENV, SCRATCH_ENV, TASK_ENV, encode_task
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from tests.support.participant.exchange import TORCHRUN, TRAINER, inherited_environment
@@ -56,32 +57,36 @@ def list_tasks(site, attempt):
     return [plain, private, replace(scores, output=f"{scores.output}{attempt}")]
 
 
-def describe_job(site, task, scratch):
+def describe_job(site, task, scratch, bf16):
     env = {BASE_ENV: site.base, DATA_ENV: site.data, ROOT_ENV: site.exchange.root}
     env |= {SCRATCH_ENV: scratch, TASK_ENV: encode_task(task)}
     job = {"kind": f"{site.kind.__module__}:{site.kind.__name__}", "words": site.words, "env": env}
-    return job | {"stop": None, "bf16": False, "note": scratch.with_suffix(".json")}
+    return job | {"stop": None, "bf16": bf16, "note": scratch.with_suffix(".json")}
 
 
-@pytest.mark.parametrize("ranks", [1, 2])
-def test_updates_and_scores_are_identical(tmp_path, ranks):
+@pytest.mark.parametrize(
+    ("ranks", "gpus"), [(1, 0), (2, 0), pytest.param(1, 1, marks=pytest.mark.gpu)]
+)
+def test_updates_and_scores_are_identical(tmp_path, ranks, gpus):
     sites = {}
-    for name in WORDS:
+    environment = simulated_gpu.build_environment() if gpus else inherited_environment()
+    for name in ["sft"] if gpus else WORDS:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("fedtrain.contract.history.READING", ITS_READING)
             sites[name] = begin_site(name, tmp_path / name, patch)
     for attempt, path in enumerate([unpack_release(BEFORE, tmp_path / "before"), str(TRAINER)], 1):
         jobs = [
-            describe_job(site, task, tmp_path / f"{name}-{attempt}-{number}")
+            describe_job(site, task, tmp_path / f"{name}-{attempt}-{number}", bf16=bool(gpus))
             for name, site in sites.items()
             for number, task in enumerate(list_tasks(site, attempt))
         ]
         (file := tmp_path / "jobs.json").write_text(json.dumps(jobs, default=str))
         options = ["--standalone", "--local-addr=127.0.0.1", f"--nproc-per-node={ranks}"]
-        env = inherited_environment() | {"PYTHONPATH": path, "OMP_NUM_THREADS": "1"}
+        env = environment | {"PYTHONPATH": path, "OMP_NUM_THREADS": "1"}
         command = [*TORCHRUN, *options, run_jobs.__file__, file]
         done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=900)
         assert done.returncode == 0, done.stderr[-5000:]
+        assert ("Simulated GPU" in done.stderr) == bool(gpus)
 
     assert "before" in json.loads((tmp_path / "sft-1-0.json").read_text())["code"]
     for name, site in sites.items():
