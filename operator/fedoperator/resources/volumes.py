@@ -64,7 +64,7 @@ def _required_volumes(workload: Workload) -> tuple[list[Object], list[Object]]:
     if isinstance(workload.task, contract.OutputTask):
         # A check without a model needs the volume too, to find out whether a node has both.
         model = workload.task.model
-        # Mount the round's folder, because it is closed to a kubelet whose root is squashed.
+        # Mount the round's folder, because a kubelet whose root is squashed cannot look inside it.
         exchange("global/0" if model is None else model.path.rpartition("/")[0], read_only=True)
         volumes.append(
             {"name": "output", "persistentVolumeClaim": {"claimName": workload.task.claim}}
