@@ -97,7 +97,8 @@ def make_spec(participants: Sequence[str]) -> dict[str, Any]:
     return spec
 
 
-def train(name: str, participants: Sequence[str], work: Path, epochs: float) -> Result:
+def train_until_level(name: str, participants: Sequence[str], work: Path, epochs: float) -> Path:
+    """Return the run's folder, which has the model that was best on the validation records."""
     evaluator = {"name": "validation", "data": {"claimName": "validation"}}
     spec = make_spec(participants) | {
         "rounds": round(epochs * ROUNDS_PER_EPOCH),
@@ -108,7 +109,11 @@ def train(name: str, participants: Sequence[str], work: Path, epochs: float) -> 
     }
     claims = [f"--claim={one}={work / 'data' / one}" for one in participants]
     claims.append(f"--claim=validation={work / 'data' / 'pooled'}")
-    out = run_training(work, name, spec, claims, timeout=_TIMEOUT)
+    return run_training(work, name, spec, claims, timeout=_TIMEOUT)
+
+
+def train(name: str, participants: Sequence[str], work: Path, epochs: float) -> Result:
+    out = train_until_level(name, participants, work, epochs)
     status = read_status(out)
     assert status.best is not None
     assert status.global_model is not None

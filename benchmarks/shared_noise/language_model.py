@@ -1,111 +1,141 @@
-"""Trains the SFT example with shared noise at epsilon 8, beside each hospital alone.
+"""Trains a language model at ten hospitals with shared noise, and asks what the two largest gain.
 
     python -m benchmarks.shared_noise.language_model --work FOLDER --time-one-round
     python -m benchmarks.shared_noise.language_model --work FOLDER
 
-If you interrupt it, run the same command again to resume.
+It needs about 15 GiB of memory. If you interrupt it, run the same command again to resume.
 """
 
 import argparse
+import csv
 import datetime
+import random
 import subprocess
 import sys
-import tempfile
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from benchmarks import page
+from benchmarks import gain, page
+from benchmarks.shared_noise import paired
 from benchmarks.shared_noise.runs import open_roster, read_status, run_training
 from fedoperator.api.round_status import RoundStatus
-from fedoperator.verdicts import gain, gain_text
-from fedoperator.verdicts.measured import Measured
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "02-lora-llm"
-HOSPITALS = ("north", "south", "west")
-ALONE_EPOCHS = 3
+HOSPITALS = {f"hospital-{n + 1}": [*gain.HOSPITALS.values()][n % 3] for n in range(10)}
+"""The first letters of the codes in each hospital's two specialties."""
+ROUNDS = 60
+MOST_ALONE_EPOCHS = 8
 _TIMEOUT = 24 * 3600
 
 
-def read_example(name: str, args: argparse.Namespace) -> dict[str, Any]:
-    spec: dict[str, Any] = yaml.safe_load((EXAMPLE / name).read_text())["spec"]
-    return spec | ({"model": {"base": {"claimName": "base"}}} if args.base else {})
+def deal_codes(codes: Sequence[str]) -> dict[str, list[str]]:
+    """Each hospital's codes. The hospitals are as one-sided as the example's three."""
+    rng = random.Random(0)
+    dealt: dict[str, list[str]] = {name: [] for name in HOSPITALS}
+    for code in codes:
+        candidates = list(HOSPITALS)
+        if rng.random() < 0.85:
+            candidates = [name for name, letters in HOSPITALS.items() if code[0] in letters]
+        dealt[rng.choice(candidates)].append(code)
+    return dealt
 
 
-def run(name: str, spec: dict[str, Any], args: argparse.Namespace, *options: str) -> Path:
-    claims = {one["name"]: args.data / one["name"] for one in spec["participants"]}
-    claims |= {"base": args.base} if args.base else {}
-    if "evaluation" in spec:  # All hospitals have the same test records.
-        spec["evaluation"] = {
-            "evaluator": {"name": "registry", "data": {"claimName": "registry"}},
-            "every": min(20, spec["rounds"]),
+def write_data(work: Path) -> dict[str, list[str]]:
+    """Deal out the records of `benchmarks.gain`, and return each hospital's training codes.
+
+    A hospital's small test file is its share of the validation records, so only `predict` reads
+    the common test set.
+    """
+    parts = gain.split_codes()
+    gain.write_data(work, parts)
+    training = deal_codes([code for name in gain.HOSPITALS for code in parts[name]])
+    for name, tests in deal_codes(parts["validation"]).items():
+        gain.write_table(work / "data" / name / "train.csv", training[name])
+        gain.write_table(work / "data" / name / "test.csv", tests)
+    return training
+
+
+def make_spec(roster: str, sample_rate: float) -> dict[str, Any]:
+    spec: dict[str, Any] = yaml.safe_load((gain.EXAMPLE / "shared.yaml").read_text())["spec"]
+    del spec["evaluation"]
+    spec["recipe"] |= {"loraLayers": 10, "cachePrefix": True}
+    key_holders = list(HOSPITALS)[:2]
+    spec["privacy"] |= {"sampleRate": sample_rate, "roster": roster, "keyHolders": key_holders}
+    spec["strategy"]["learningRate"] = 0.004
+    spec["participants"] = [
+        {
+            "name": name,
+            "data": {"claimName": name},
+            "scratch": {"claimName": f"{name}-scratch"},
+            "identity": {"secretName": name},
         }
-        claims["registry"] = args.data / HOSPITALS[0]
-    words = [*options, *(f"--claim={claim}={folder}" for claim, folder in claims.items())]
-    return run_training(args.work, name, spec, words, timeout=_TIMEOUT)
+        for name in HOSPITALS
+    ]
+    fine_tuning = {"epochs": 1, "batchSize": 8, "learningRate": 0.0003}
+    return spec | {
+        "rounds": ROUNDS,
+        "adapters": {"aggregation": "FrozenA", "rank": 32},
+        "quorum": {"minimum": len(HOSPITALS)},
+        "personalization": {"fineTune": {"parameters": fine_tuning}},
+    }
 
 
-def train_together(args: argparse.Namespace) -> Path:
-    """Each choice of settings has its own folder, so one never resumes another."""
-    spec, keys = read_example("shared.yaml", args), args.work / "keys"
-    spec["rounds"] = 1 if args.time_one_round else args.rounds
-    spec["recipe"] |= {"loraLayers": args.layers, "cachePrefix": True}
-    roster = open_roster(keys, HOSPITALS)
-    spec["privacy"] |= {"sampleRate": args.sample_rate, "roster": roster.fingerprint}
-    if args.time_one_round:
-        del spec["evaluation"]
-    kind = "timed" if args.time_one_round else f"shared-{args.rounds}"
-    name = f"{kind}-{args.layers}-{args.sample_rate:g}".replace(".", "-")
-    return run(name, spec, args, *(f"--secret={one}={keys / one}" for one in HOSPITALS))
+def train_together(work: Path, sample_rate: float, *, only_time: bool) -> Path:
+    """Each sample rate has its own folder, so one never resumes another."""
+    roster = open_roster(work / "keys", list(HOSPITALS))
+    spec, name = make_spec(roster.fingerprint, sample_rate), "shared"
+    if only_time:
+        del spec["personalization"]
+        spec["rounds"], name = 2, "timed"  # The first round also starts the processes.
+    options = [f"--claim={one}={work / 'data' / one}" for one in HOSPITALS]
+    options += [f"--secret={one}={work / 'keys' / one}" for one in HOSPITALS]
+    name = f"{name}-{sample_rate:g}".replace(".", "-")
+    return run_training(work, name, spec, options, timeout=_TIMEOUT)
 
 
-def train_alone(hospital: str, args: argparse.Namespace) -> Path:
-    """No privacy, LoRA on all layers, and none of the example's shortcuts."""
-    spec = read_example("federation.yaml", args) | {"rounds": 1}
-    spec["participants"] = [one for one in spec["participants"] if one["name"] == hospital]
-    recipe = {name: spec["recipe"][name] for name in ("name", "data", "systemPrompt")}
-    spec["recipe"] = recipe | {"epochs": ALONE_EPOCHS, "batchSize": 8, "learningRate": 0.001}
-    return run(f"alone-{hospital}", spec, args)
-
-
-def describe_time(out: Path, rounds: int) -> str:
+def describe_time(out: Path) -> str:
     document = yaml.safe_load(max((out / "rounds").glob("*.yaml")).read_text())
     status = RoundStatus.model_validate(document["status"])
     assert status.published_at is not None
     assert status.started_at is not None
     seconds = (status.published_at - status.started_at).total_seconds()
-    return (
-        f"One round took {seconds:.0f} s, including the start of its processes. At that rate, "
-        f"{rounds} rounds take {rounds * seconds / 60:.0f} minutes, without evaluating."
-    )
+    return f"A round took {seconds:.0f} s, so {ROUNDS} take {ROUNDS * seconds / 60:.0f} minutes."
 
 
-def read_scores(out: Path) -> dict[str, float]:
-    status = read_status(out)
+def predict(out: Path, title: str, *options: str) -> list[paired.Answer]:
+    """The answers of a run's model to the common test set, which are kept beside the run."""
+    file = out.with_name(f"{out.name}-{title}.csv")
+    if not file.exists():
+        command = [sys.executable, "-m", "fedoperator.cli", "predict", "--max-new-tokens=12"]
+        command += [*options, str(out), str(out.parent / "data" / "test" / "test.csv")]
+        with (partial := file.with_suffix(".partial")).open("wb") as output:
+            subprocess.run(command, stdout=output, check=True, timeout=_TIMEOUT)
+        partial.rename(file)
+    with file.open(encoding="utf-8-sig", newline="") as table:
+        rows = list(csv.DictReader(table))
+    return [paired.Answer(row["specialty"], row["prediction"]) for row in rows]
+
+
+def compare(together: Path, hospital: str, codes: Sequence[str]) -> list[str]:
+    """A sentence on how long the hospital trained alone, and a table of its three models."""
+    alone = gain.train_until_level(hospital, [hospital], together.parent, MOST_ALONE_EPOCHS)
+    status = read_status(alone)
+    assert status.best is not None
     assert status.global_model is not None
-    assert status.evaluated_round == status.global_model.round, "the last model has no scores"
-    return {name: status.metrics[name] for name in ("accuracy", "loss")}
-
-
-def compare(args: argparse.Namespace) -> list[str]:
-    """There is no verdict for all together, which would count the same test records thrice."""
-    with (args.data / HOSPITALS[0] / "test.jsonl").open("rb") as file:
-        records = dict.fromkeys(("together", "alone"), len(list(file)))
-    together = read_scores(out := train_together(args))
-    row = "| {} | {accuracy:.3f} | {loss:.3f} | {} |"
-    rows = ["| | Accuracy | Loss | Verdict |", "|---|---|---|---|"]
-    status = read_status(out)
-    title = f"Shared noise, {status.progress} rounds, ε {status.epsilon}"
-    rows.append(row.format(title, "", **together))
-    for hospital in args.alone:
-        alone = read_scores(train_alone(hospital, args))
-        verdict = gain.judge(Measured(together=together, alone=alone, records=records))
-        assert verdict is not None, "both models have a loss"
-        title = f"{hospital} alone, {ALONE_EPOCHS} epochs, no privacy"
-        rows.append(row.format(title, gain_text.describe(verdict), **alone))
-    settings = f"rounds: {args.rounds}, sampleRate: {args.sample_rate}, loraLayers: {args.layers}"
-    return [settings, "\n".join(rows)]
+    summary = (
+        f"{hospital} has {len(codes)} records. Alone, it stopped after "
+        f"{status.global_model.round / gain.ROUNDS_PER_EPOCH:g} of {MOST_ALONE_EPOCHS} epochs, "
+        f"and was best after {status.best.round / gain.ROUNDS_PER_EPOCH:g}."
+    )
+    models: Mapping[str, Sequence[paired.Answer]] = {
+        "Shared": predict(together, "shared"),
+        "Shared and fine-tuned": predict(together, hospital, f"--adapted={hospital}"),
+    }
+    own_labels = [gain.SPECIALTIES[code[0]] for code in codes]
+    baseline = predict(alone, "alone", "--round=best")
+    return [summary, paired.format_table(models, baseline, own_labels)]
 
 
 def main() -> None:
@@ -115,25 +145,21 @@ def main() -> None:
     add = parser.add_argument
     add("--work", type=Path, required=True, metavar="FOLDER", help="keeps the data and the runs")
     add("--time-one-round", action="store_true", help="only estimate how long the rounds take")
-    add("--rounds", type=int, default=60)
     add("--sample-rate", type=float, default=0.25)
-    add("--layers", type=int, default=10, help="recipe.loraLayers")
-    add("--alone", nargs="*", choices=HOSPITALS, default=HOSPITALS, help="who trains alone")
-    add("--base", type=Path, metavar="FOLDER", help="another model than the example's")
     args = parser.parse_args()
-    args.data = args.work / "data"
-    if not args.data.exists():
-        with tempfile.TemporaryDirectory() as tables:
-            init = ["-m", "fedoperator.cli", "init", f"{tables}/train.csv", "--split-by=hospital"]
-            init += [f"--test={tables}/test.csv", "--prompt=diagnosis", "--completion=specialty"]
-            for words in ([str(EXAMPLE / "prepare.py"), tables], [*init, f"--out={args.work}"]):
-                subprocess.run([sys.executable, *words], check=True, timeout=600)
-    if args.time_one_round:
-        print(describe_time(train_together(args), args.rounds))
-        return
+    work = args.work.resolve()
+    training = write_data(work)
     began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
-    heading = [f"# A private language model, {today}", began, page.versions(["torch", "peft"])]
-    page.write(f"{today}-private-language-model.md", heading + compare(args))
+    out = train_together(work, args.sample_rate, only_time=args.time_one_round)
+    if args.time_one_round:
+        print(describe_time(out))
+        return
+    status = read_status(out)
+    parts = [f"# A private language model, {today}", began, page.versions(["torch", "peft"])]
+    parts.append(f"{status.progress} rounds, sampleRate {args.sample_rate}, ε {status.epsilon}")
+    for hospital in sorted(training, key=lambda name: -len(training[name]))[:2]:
+        parts += compare(out, hospital, training[hospital])
+    page.write(f"{today}-private-language-model.md", parts)
 
 
 if __name__ == "__main__":
