@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from fedtrain.contract import Role
+from fedtrain.contract import MEMORIZATION_CAVEAT, Role
 from generate.panels import OF_TRAINING, Panel, best, number, or_none, word
 
 EACH = "participant"
@@ -293,9 +293,10 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Repeated records",
-            "At each participant, the number of checked training records of which the last "
-            "evaluated model repeats a passage. The right axis has the highest AUC of telling "
-            "training records from test records, for which 0.5 is chance.",
+            "At each participant, the number of sampled training records in which a long passage "
+            "was counted for the last evaluated model. The right axis has the highest AUC of "
+            "telling training records from test records, for which 0.5 is chance. "
+            f"{MEMORIZATION_CAVEAT}",
             {
                 best(
                     "participant_metric", "participant", _of_figure("repeated")

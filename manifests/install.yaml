@@ -3084,7 +3084,7 @@ data:
           }
          ],
          "title": "Repeated records",
-         "description": "At each participant, the number of checked training records of which the last evaluated model repeats a passage. The right axis has the highest AUC of telling training records from test records, for which 0.5 is chance.",
+         "description": "At each participant, the number of sampled training records in which a long passage was counted for the last evaluated model. The right axis has the highest AUC of telling training records from test records, for which 0.5 is chance. The check covers only a sample of the records, and short secrets such as names, dates and numbers often escape its count. A data owner can read the passages, including short ones, with `fedtrain site passages` or on the participant's scratch volume.",
          "datasource": {
           "type": "prometheus",
           "uid": "${datasource}"
@@ -8133,8 +8133,8 @@ spec:
                       records:
                         default: 200
                         description: 'Size of the random samples of training records and of test records.
-                          Up to half as many of the most duplicated training records are checked as
-                          well. Default: 200.'
+                          Up to half as many duplicated training records are checked as well. All
+                          others are not, so raise this before you release a model. Default: 200.'
                         maximum: 10000
                         minimum: 10
                         title: number of records

@@ -3599,8 +3599,8 @@ spec:
                       records:
                         default: 200
                         description: 'Size of the random samples of training records and of test records.
-                          Up to half as many of the most duplicated training records are checked as
-                          well. Default: 200.'
+                          Up to half as many duplicated training records are checked as well. All
+                          others are not, so raise this before you release a model. Default: 200.'
                         maximum: 10000
                         minimum: 10
                         title: number of records

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import re
 import shlex
 import subprocess
 from collections import Counter
@@ -567,6 +568,9 @@ def test_nobody_overtrains_and_the_check_is_explained(init, flags, large, check)
     assert spec["rounds"] * spec["recipe"]["epochs"] <= 4
     assert check in printed
     assert ("memorization" in spec["evaluation"]) == (large == 1500)
+    manifest = Path("federation.yaml").read_text()
+    explained = re.search(r"memorization: .*records.*# .*sample", manifest)
+    assert bool(explained) == (large == 1500)
 
 
 def test_steps_that_overtrain_a_participant_get_a_warning(init):

@@ -9,10 +9,13 @@ import pytest
 
 from fedoperator.cli import table
 from fedoperator.cli.main import main
+from fedoperator.notebook import run as notebook
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.tracking import run_data
 from fedtrain.contract import MEMORIZATION_METRICS, Role
 from tests.support import peak
 from tests.support.rounds.simulator import a_cluster
+from tests.support.sites.owner_page import read_text
 
 pytestmark = pytest.mark.thorough
 
@@ -105,3 +108,48 @@ def test_every_view_has_the_best_models_own_scores_after_its_round_is_deleted(
     assert best["digest"] in described
     assert best["digest"] in page.partition('id="model"')[2]
     assert 'accuracy <data value="0.9"' in card
+
+
+def assert_qualified(view: str) -> None:
+    words = " ".join(view.split())
+    assert "repeats no passage" not in words
+    for part in ("only a sample", "short secrets", "fedtrain site passages"):
+        assert part in words
+
+
+@pytest.mark.parametrize("view", ["describe", "diff", "models", "report", "notebook", "tracking"])
+def test_a_count_of_zero_is_never_shown_as_an_all_clear(tmp_path: Path, show, view) -> None:
+    out = train(tmp_path, rounds=0)
+    training = RunDir(tmp_path).read_training()
+    said = {
+        "describe": lambda: show("describe", out),
+        "diff": lambda: show("diff", out, out),
+        "models": lambda: show("models", "list", out),
+        "report": lambda: read_text(show("report", out, "-o", "-")),
+        "notebook": lambda: " ".join(notebook._describe_result(training)),
+        "tracking": lambda: " ".join(run_data.build_run(training).tags.values()),
+    }[view]()
+    assert_qualified(said)
+    assert "no long passage counted in 60 sampled records" in said
+
+
+@pytest.mark.parametrize(
+    ("stored", "shown"),
+    [("no passage of the", "no long passage counted in"), ("a passage of 3 of", "counted in 3 of")],
+)
+def test_passages_that_0_6_stored_are_reworded(tmp_path: Path, show, stored, shown) -> None:
+    file = tmp_path / "scratch/north/notes-12345678/north/answers/repeated-2.txt"
+    file.parent.mkdir(parents=True)
+    text = (
+        "Does the model of round 2 repeat the records of north?\n\n"
+        f"The model repeats {stored} 120 checked records, when it is given the text that comes\n"
+        "before. They were sampled from the records that were trained on, and include the most\n"
+        "duplicated ones.\n\nrepeats  | born 3 May 1961\n"
+    )
+    file.write_text(text)
+    said = show("site", "passages", f"--out={tmp_path}")
+    assert "The model repeats" not in said
+    assert f"{shown} 120 sampled records" in said
+    assert "short secrets" in " ".join(said.split())
+    assert "\nrepeats  | born 3 May 1961\n" in said
+    assert file.read_text() == text

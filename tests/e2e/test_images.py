@@ -42,5 +42,5 @@ def test_a_model_that_sees_is_trained_checked_and_merged(installed, tmp_path):
     processor = json.loads((export / "processor_config.json").read_text())
     assert processor["image_processor"]["size"]["longest_edge"] == 32**2
     card = (export / "README.md").read_text()
-    assert "was checked for that at 1 participant" in card
+    assert "1 participant looked for long repeated passages in a sample" in card
     assert "its darkest pixel became 0" in card

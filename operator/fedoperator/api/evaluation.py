@@ -62,8 +62,9 @@ class MemorizationCheck(Model):
     """Each participant checks whether the model repeats its training records."""
 
     records: Annotated[int, Field(ge=10, le=10000, title="number of records")] = 200
-    """Size of the random samples of training records and of test records. Up to half as many of
-    the most duplicated training records are checked as well."""
+    """Size of the random samples of training records and of test records. Up to half as many
+    duplicated training records are checked as well. All others are not, so raise this before you
+    release a model."""
 
 
 class Evaluation(Model):

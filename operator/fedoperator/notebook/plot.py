@@ -1,5 +1,6 @@
 """Draws the history of a training with matplotlib."""
 
+import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -7,6 +8,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.notebook.rounds import Round
 from fedoperator.rounds.scores.totals import Totals, describe_series
 from fedtrain.common import installation
+from fedtrain.contract import MEMORIZATION_CAVEAT, MEMORIZATION_METRICS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -42,6 +44,8 @@ def plot_history(
         one.set_ylabel("" if ax is not None else name)
         one.xaxis.set_major_locator(MaxNLocator(integer=True))
         one.legend(frameon=False, fontsize="small")
+        if name in MEMORIZATION_METRICS:
+            one.set_title(textwrap.fill(MEMORIZATION_CAVEAT, 70), fontsize="x-small")
     return axes
 
 

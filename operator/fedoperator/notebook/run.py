@@ -21,7 +21,7 @@ from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
 from fedoperator.report import activity
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import gain, gain_text, guarantee
+from fedoperator.verdicts import gain, gain_text, guarantee, memorization
 from fedoperator.verdicts.result import find_result, focus_on_result
 
 if TYPE_CHECKING:
@@ -191,6 +191,8 @@ def _describe_result(training: Training) -> list[str]:
     sentence = f"The result is the model of round {result.round}"
     if result.metrics:
         sentence += f": {Totals.from_training(focus_on_result(training)).format(', ')}"
+    if check := memorization.describe_check(result.metrics):
+        return [f"{sentence}.", f"Memorization: {check}"]
     return [f"{sentence}."]
 
 

@@ -20,7 +20,7 @@ from fedoperator.common.formatting import seconds_between, truncate
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.scores import evaluation
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import guarantee
+from fedoperator.verdicts import guarantee, memorization
 from fedoperator.verdicts.result import find_result, focus_on_result
 from fedtrain import contract
 
@@ -206,6 +206,10 @@ def _tags(training: Training) -> dict[str, str]:
     result, caveat = find_result(training), guarantee.judge_training(training).caveat
     model = result.model if result else None
     totals = Totals.from_training(focus_on_result(training))
+    optional = {"epsilon.caveat": caveat}
+    # A tracker charts the counts of all rounds, even if the result itself was not checked.
+    if rounds := memorization.describe_rounds(training):
+        optional["memorization"] = f"{rounds[-1]}. {contract.MEMORIZATION_CAVEAT}"
     return {
         "uid": training.uid,
         "training": f"{training.namespace}/{training.name}",
@@ -220,7 +224,7 @@ def _tags(training: Training) -> dict[str, str]:
         "model.path": model.path if model else "",
         "model.metrics": totals.format(", ") if result and result.metrics else "",
         "model.base": (model.base_model or "") if model else "",
-    } | ({"epsilon.caveat": caveat} if caveat else {})
+    } | {name: text for name, text in optional.items() if text}
 
 
 def _lineage(record: FederatedRound) -> dict[str, str]:

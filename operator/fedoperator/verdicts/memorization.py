@@ -1,5 +1,6 @@
 """Says what `evaluation.memorization` has found at all participants together, and at each."""
 
+import textwrap
 from collections.abc import Iterator, Mapping
 
 from fedoperator.api.round import FederatedRound
@@ -7,7 +8,10 @@ from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
 from fedtrain.contract import (
     CHECKED_PARTICIPANTS,
+    MEMORIZATION_CAVEAT,
     MEMORIZATION_REMEDIES,
+    PASSAGES_HINT,
+    SAMPLE_CAVEAT,
     Memorization,
     describe_repeats,
 )
@@ -16,7 +20,7 @@ _RECORDS, _REPEATED = "memorization_records", "memorization_repeated"
 _AUC, _UNFIT = "memorization_auc", "memorization_unfit"
 BY_ROUND = (CHECKED_PARTICIPANTS, _RECORDS, _REPEATED, _AUC, _UNFIT)
 """The totals that status.evaluations keeps, so that one can choose an earlier model."""
-_MOST_LINES = 5
+_MOST_LINES, _WIDTH = 5, 100
 
 
 def count_checked(training: Training, number: int) -> int:
@@ -33,7 +37,23 @@ def _collect_metrics(training: Training) -> dict[int, dict[str, float]]:
 
 
 def describe_check(metrics: Mapping[str, float]) -> str:
-    """What the check has found in the model with these totals, or "" if it was not checked."""
+    """The result of the model with these totals and its caveat, or "" if it was not checked."""
+    summary = _summarize(metrics)
+    return f"{summary}. {MEMORIZATION_CAVEAT}" if summary else ""
+
+
+def format_check(metrics: Mapping[str, float]) -> list[str]:
+    """The same as lines with a label, for a terminal."""
+    summary = _summarize(metrics)
+    return [f"Memorization: {summary}.", *format_caveat()] if summary else []
+
+
+def format_caveat() -> list[str]:
+    """Each sentence begins a line, which keeps the command in one piece."""
+    return [*textwrap.wrap(SAMPLE_CAVEAT, _WIDTH), *textwrap.wrap(PASSAGES_HINT, _WIDTH)]
+
+
+def _summarize(metrics: Mapping[str, float]) -> str:
     if not all(name in metrics for name in BY_ROUND):
         return ""
     checked, records, repeated, auc, unfit = (metrics[name] for name in BY_ROUND)
@@ -45,10 +65,10 @@ def describe_check(metrics: Mapping[str, float]) -> str:
 
 
 def describe_rounds(training: Training) -> list[str]:
-    """A line for each of the last checked models, and for status.result."""
+    """A line for each of the last checked models, and for status.result, without the caveat."""
     lines = {}
     for number, metrics in sorted(_collect_metrics(training).items()):
-        if check := describe_check(metrics):
+        if check := _summarize(metrics):
             lines[number] = f"round {number}: {check}"
     shown = list(lines)[-_MOST_LINES:]
     if (result := training.status.result) is not None and result.round in lines:
@@ -59,14 +79,15 @@ def describe_rounds(training: Training) -> list[str]:
 
 def format_lines(training: Training, last: FederatedRound | None) -> Iterator[str]:
     """For a terminal. `last` adds the participants with the most repeated records."""
-    if training.spec.memorization is None:
+    rounds = describe_rounds(training)
+    if training.spec.memorization is None and not rounds:
         return
     yield "\nDoes the model repeat training records? (An AUC of 0.5 is chance.)"
-    yield from (f"  {line}" for line in describe_rounds(training) or ["no figures were reported"])
+    yield from (f"  {line}" for line in rounds or ["no figures were reported"])
     tasks = last.status.evaluation if last else ()
     found = {task.name: one for task in tasks if (one := Memorization.from_metrics(task.metrics))}
     for name in sorted(found, key=lambda name: -found[name].repeated)[:_MOST_LINES]:
         yield f"    {name}: {found[name].summarize()}"
+    yield from format_caveat()
     if any(one.repeated or one.tells_records_apart for one in found.values()):
-        yield "Each owner can read its passages with `fedtrain site passages`."
-        yield MEMORIZATION_REMEDIES
+        yield from textwrap.wrap(MEMORIZATION_REMEDIES, _WIDTH)

@@ -37,6 +37,7 @@ from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.consent import coverage
 from fedoperator.sites.records.results import final_models, lines
 from fedoperator.sites.records.results.history import Entry, History
+from fedtrain import contract
 from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE, RECIPE_FILE, ModelRef, Role
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
@@ -53,6 +54,10 @@ pytestmark = pytest.mark.processes
 BUDGET = {"epsilon": 8, "delta": 1e-5, "rounds": 2}
 SIZES = itertools.count(1000)
 """Each test has a model with another digest, because the gateway remembers earlier reports."""
+
+CHECK = contract.Memorization(
+    records=33, trained=33, repeated=0, unfit=0, auc=0.5, auc_low=0.4, auc_high=0.6
+).to_metrics()
 
 
 class Site:
@@ -247,6 +252,56 @@ def test_the_passages_are_those_of_the_result(site: Site, capsys) -> None:
     assert "passage 7" in show("--round=7")
     (answers / PASSAGES_FILE.format(2)).unlink()
     assert "round 2, which north has not checked" in show()
+
+
+def write_sample_source(agent: Agent, text: str) -> None:
+    home = RunDir(agent.out).scratch("north") / agent.coordinator.root.name / "north"
+    (home / ANSWERS_FOLDER).mkdir(parents=True)
+    (home / ANSWERS_FOLDER / contract.SAMPLE_FILE.format(2)).write_text(text)
+
+
+@pytest.mark.promise
+def test_only_the_owner_learns_from_how_many_records_a_sample_was_drawn(
+    agent: Agent, tmp_path: Path
+) -> None:
+    coordinator, total = agent.coordinator, 9_876_543_219
+    script = agent.home / "scripts" / "train.py"
+    script.write_text(script.read_text().replace('"samples": 3', f'"samples": 3, **{CHECK}'))
+    write_sample_source(agent, contract.SampleSource(total).to_json())
+    agent.start("--yes")
+    model = coordinator.model(2, strategy="FedAvg", contributors=["north"])
+    offer = coordinator.offer("north", model, role=Role.EVALUATE, number=2)
+    assert over(agent, offer).state == "Succeeded"
+    coordinator.announce("north", phase="Succeeded", model=model)
+    until(lambda: "the final model is in" in agent.said, 60)
+    agent.stop()
+
+    for view in (agent.said, owner_page.read_text(owner_page.write_file(agent.out))):
+        assert view.count(f"33 of your {total:,} records") == 1
+        assert contract.SAMPLE_CAVEAT in view
+        assert "fedtrain site passages" in view
+    assert main.main(["export", str(agent.out), str(tmp_path / "shared")]) == 0
+    folders = (coordinator.out, agent.out / final_models.FOLDER, tmp_path / "shared")
+    files = [path for folder in folders for path in folder.rglob("*") if path.is_file()]
+    for trace, has_left in (("memorization_auc", True), (f"{total}", False), (f"{total:,}", False)):
+        assert any(trace.encode() in path.read_bytes() for path in files) == has_left
+    # These are the names to which owners have consented since 0.6.0.
+    receipt = json.loads((coordinator.root / offer.task.output / "receipt.json").read_text())
+    names = {name.removeprefix("memorization_") for name in receipt["metrics"]}
+    counts = {"participants", "records", "trained", "repeated", "unfit"}
+    assert names == {"loss", "auc", "auc_low", "auc_high", *counts}
+
+
+@pytest.mark.parametrize("text", [None, "[]", '{"records": "many"}'])
+def test_a_result_is_shown_without_a_usable_total(site: Site, agent: Agent, text) -> None:
+    if text is not None:
+        write_sample_source(agent, text)
+    site.write_receipt(site.offer, **CHECK)
+    for _ in range(2):
+        site.keeper.record_task(site.offer, site.spec.give)
+    assert sum("no long passage counted in 33" in line for line in site.said) == 1
+    site.hear("Failed")
+    assert "33 of your records" in owner_page.read_text(owner_page.write_file(site.folder.root))
 
 
 def test_the_owner_learns_that_a_participant_is_missing(site: Site) -> None:

@@ -24,6 +24,7 @@ from fedtrain.contract import (
     HEAD_CONFIG_FILE,
     HISTORY_FILE,
     MANIFEST_FILE,
+    MEMORIZATION_CAVEAT,
     MEMORIZATION_LIMITS,
     NO_PRIVACY,
     REHEARSAL,
@@ -231,8 +232,9 @@ def _describe_check(origin: TrainingFacts | None, number: int, *, is_fine_tuned:
         return f"{risk} **No check for that was reported for this model.** {held}"
     who = "1 participant" if count == 1 else f"{count} participants"
     return (
-        f"{risk} This model, of round {number}, was checked for that at {who}. **This card does "
-        f"not say what was found**, so ask them before you release it. {MEMORIZATION_LIMITS}"
+        f"{risk} For this model, of round {number}, {who} looked for long repeated passages in a "
+        "sample of records. **This card does not say what was found**, so ask them before you "
+        f"release it. {MEMORIZATION_CAVEAT} {MEMORIZATION_LIMITS}"
     )
 
 

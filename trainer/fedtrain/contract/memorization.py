@@ -1,16 +1,22 @@
 """The figures of `evaluation.memorization`, which travel as metrics, and the words for them."""
 
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Self, TypeVar
 
 __all__ = [
     "CHECKED_PARTICIPANTS",
+    "MEMORIZATION_CAVEAT",
     "MEMORIZATION_LIMITS",
     "MEMORIZATION_METRICS",
     "MEMORIZATION_REMEDIES",
     "PASSAGES_FILE",
+    "PASSAGES_HINT",
+    "SAMPLE_CAVEAT",
+    "SAMPLE_FILE",
     "Memorization",
+    "SampleSource",
     "add_memorization",
     "describe_repeats",
     "drop_memorization",
@@ -18,10 +24,22 @@ __all__ = [
 
 PASSAGES_FILE = "repeated-{}.txt"
 """In `ANSWERS_FOLDER`, for the model of each checked round."""
+SAMPLE_FILE = "sample-{}.json"
+"""The `SampleSource`, beside each `PASSAGES_FILE` since 0.7.0."""
+SAMPLE_CAVEAT = (
+    "The check covers only a sample of the records, and short secrets such as names, dates and "
+    "numbers often escape its count."
+)
+PASSAGES_HINT = (
+    "A data owner can read the passages, including short ones, with `fedtrain site passages` or on "
+    "the participant's scratch volume."
+)
+MEMORIZATION_CAVEAT = f"{SAMPLE_CAVEAT} {PASSAGES_HINT}"
+"""Every view says this with a result, because a count of 0 would otherwise read as an all-clear."""
 MEMORIZATION_LIMITS = (
-    "The check covers a sample of the text that the model learned, word for word, and not "
-    "paraphrases, prompts or images. So the model may reveal more than the check finds. The other "
-    "members of the training hold the model already, and can get the same out of it."
+    "The check does not cover paraphrases, prompts or images, so the model may reveal more than it "
+    "finds. The other members of the training hold the model already, and can get the same out of "
+    "it."
 )
 MEMORIZATION_REMEDIES = (
     "fedtrain does not stop a release, so the members must agree on a remedy: remove duplicates "
@@ -31,6 +49,31 @@ MEMORIZATION_REMEDIES = (
 _PREFIX = "memorization_"
 
 T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class SampleSource:
+    """What a sample was drawn from. It is not a metric, because no consent lets it leave a site.
+
+    Attributes:
+        records: The number of the participant's training records, including copies.
+    """
+
+    records: int
+
+    def to_json(self) -> str:
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def from_json(cls, text: str) -> Self:
+        """Parse a `SAMPLE_FILE`, ignoring the fields of later versions. Raises ValueError."""
+        try:
+            records = json.loads(text)["records"]
+        except (KeyError, TypeError, RecursionError) as error:
+            raise ValueError(f"not the source of a sample: {error}") from error
+        if type(records) is not int or not 0 < records < 2**53:
+            raise ValueError("records must be a positive whole number")
+        return cls(records)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,19 +112,26 @@ class Memorization:
     def tells_records_apart(self) -> bool:
         return self.auc_low > 0.5 and not self.unfit
 
-    def summarize(self) -> str:
+    def summarize(self, total: int | None = None) -> str:
+        """A phrase. Pass `total`, from `SampleSource`, only where the owner alone reads it."""
         counted = describe_repeats(self.repeated, self.records)
+        if total is not None:
+            counted += f" ({self._describe_sample(total)})"
         return f"{counted}, AUC {self._format_auc()}" + (", but unfit" if self.unfit else "")
 
-    def explain(self) -> list[str]:
-        """Paragraphs for the owner of the records."""
+    def explain(self, total: int | None = None) -> list[str]:
+        """Paragraphs for the owner, who has `total` training records if that is known."""
+        counted = (
+            f"Result: {describe_repeats(self.repeated, self.records)}. {SAMPLE_CAVEAT} So read the "
+            "passages, whatever the count is."
+        )
         source = "the records that were trained on"
         if not self.trained:
             source = "the training files, because it is not known which records were trained on"
-        counted = (
-            f"The model {describe_repeats(self.repeated, self.records)}, when it is given the text "
-            f"that comes before. They were sampled from {source}, and include the most duplicated "
-            "ones."
+        sampled = (
+            f"The sample has {self._describe_sample(total)}. It was drawn from {source}, and "
+            "favors duplicated text. A passage is text that the model repeats word for word when "
+            "it is given what comes before."
         )
         meaning = "So the check cannot tell them apart."
         if self.tells_records_apart:
@@ -97,7 +147,11 @@ class Memorization:
         )
         needs_remedy = self.repeated or self.tells_records_apart
         remedies = [MEMORIZATION_REMEDIES] if needs_remedy else []
-        return [counted, compared, MEMORIZATION_LIMITS, *remedies]
+        return [counted, sampled, compared, MEMORIZATION_LIMITS, *remedies]
+
+    def _describe_sample(self, total: int | None) -> str:
+        whole = "records" if total is None else f"{total:,} records"
+        return f"{self.records:,.0f} of your {whole}"
 
     def _format_auc(self) -> str:
         return f"{self.auc:.2f} (95% interval {self.auc_low:.2f} to {self.auc_high:.2f})"
@@ -110,9 +164,10 @@ CHECKED_PARTICIPANTS = f"{_PREFIX}participants"
 
 
 def describe_repeats(repeated: float, records: float) -> str:
+    """What was counted, which is less than what a model repeats. See `MEMORIZATION_CAVEAT`."""
     if not repeated:
-        return f"repeats no passage of the {records:.0f} checked records"
-    return f"repeats a passage of {repeated:.0f} of {records:.0f} checked records"
+        return f"no long passage counted in {records:,.0f} sampled records"
+    return f"long passages counted in {repeated:,.0f} of {records:,.0f} sampled records"
 
 
 def add_memorization(evaluations: Iterable[Mapping[str, float]]) -> dict[str, float]:

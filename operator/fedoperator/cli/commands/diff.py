@@ -109,8 +109,7 @@ def _describe_result(side: Side, names: Sequence[str]) -> Iterator[str]:
     scores = replace(totals, metrics={name: metrics[name] for name in names if name in metrics})
     yield f"result: {result_text.describe(side.training)}"
     yield scores.format(", ") or "no scores of this model were reported"
-    if check := memorization.describe_check(metrics):
-        yield check
+    yield from memorization.format_check(metrics)
 
 
 def _load_side(given: str, options: argparse.Namespace) -> Side:

@@ -10,7 +10,7 @@ from fedoperator.report.widgets import paragraph
 from fedoperator.verdicts import comparison, gain, gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
-from fedtrain.contract import Memorization
+from fedtrain.contract import PASSAGES_HINT, Memorization
 
 _MEANING = (
     "Alone is the model that this training started from, trained further by your site on its own "
@@ -63,7 +63,7 @@ def _render_outcome(outcome: Outcome) -> Raw:
         if outcome.has_failed:
             text = f"The training failed in round {outcome.round}, so there is no model."
         state = widgets.badge("Failed", "bad") if outcome.has_failed else widgets.badge("No model")
-        repeats = list(map(_render_repeats, outcome.scores.values()))
+        repeats = [_render_repeats(outcome, name) for name in outcome.scores]
         subject = paragraph(outcome.subject) if outcome.subject and any(repeats) else None
         problem = paragraph(outcome.problem or text)
         return widgets.card(join([title, state]), problem, subject, *repeats, key=key)
@@ -100,21 +100,18 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
             element("p", verdict, class_=f"big verdict {finding.tone}"),
             paragraph(finding.text),
             markup.table(key, caption, headers, rows) if rows else None,
-            _render_repeats(scores),
+            _render_repeats(outcome, participant),
         ]
     )
 
 
-def _render_repeats(scores: Measured) -> Raw | None:
-    if (found := Memorization.from_metrics(scores.together)) is None:
+def _render_repeats(outcome: Outcome, participant: str) -> Raw | None:
+    if (found := Memorization.from_metrics(outcome.scores[participant].together)) is None:
         return None
-    where = paragraph(
-        "To read the passages, also for other rounds, run ",
-        Code("fedtrain site passages"),
-        " where your agent runs, or look on the scratch claim that you gave the training.",
-    )
+    result, *details = found.explain(outcome.sampled_from.get(participant))
     title = element("p", element("b", "Does the model repeat your records?"))
-    return join([title, *map(paragraph, found.explain()), where])
+    where = paragraph(widgets.prose(PASSAGES_HINT))
+    return join([title, paragraph(result), where, *map(paragraph, details)])
 
 
 def _name_verdict(scores: Measured, metric: str, own: Criterion | None) -> str:

@@ -195,6 +195,7 @@ class Outcome:
         round: Its last round.
         subject: Which model the scores are about, unless that is the last round's.
         scores: What each of the site's participants has measured on its own data.
+        sampled_from: Their numbers of training records, where a check of memorization noted them.
         criterion: The training's own metric, if it has one and the site was told.
         folder: Where the model is, or nothing if the site does not have it.
         fetch: The command that copies it from a cluster.
@@ -210,6 +211,7 @@ class Outcome:
     round: int = 0
     subject: str = ""
     scores: Mapping[str, Measured]
+    sampled_from: Mapping[str, int] = field(default_factory=dict)
     criterion: Criterion | None = None
     folder: str = ""
     fetch: str = ""

@@ -8,7 +8,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.page.values import Outcome
 from fedoperator.sites.records.results import adapted, final_models, lines
-from fedoperator.sites.records.results.history import Entry
+from fedoperator.sites.records.results.history import Entry, Measurements
 from fedoperator.sites.records.storage import CLAIM
 from fedoperator.verdicts.measured import Measured
 from fedtrain.cards import card_code
@@ -24,7 +24,24 @@ def collect(root: Path, history: Mapping[str, Entry], namespace: str | None) -> 
     found = [_read_result(root, path, namespace) for path in final_models.list_results(root)]
     shortfalls = {uid: lines.describe_shortfall(entry.reason) for uid, entry in history.items()}
     found = [replace(one, shortfall=shortfalls.get(one.uid, "")) for one in found]
-    return [*found, *_list_missing(history, {outcome.uid for outcome in found})]
+    found.extend(_list_missing(history, {outcome.uid for outcome in found}))
+    return [_add_totals(one, history.get(one.uid)) for one in found]
+
+
+def _add_totals(outcome: Outcome, entry: Entry | None) -> Outcome:
+    """Only the history has the numbers of records, because a model's folder may be passed on."""
+    if entry is None:
+        return outcome
+    totals = {}
+    for participant, own in entry.participants.items():
+        if total := own.sampled_from.get(_choose_digest(entry, own)):
+            totals[escape.line(participant)] = total
+    return replace(outcome, sampled_from=totals)
+
+
+def _choose_digest(entry: Entry, own: Measurements) -> str:
+    """The final model's, even if the owner has moved it, or else the last tested model's."""
+    return entry.stored or next(reversed(own.evaluated), "")
 
 
 def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
@@ -68,8 +85,7 @@ def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Ou
         if entry.phase in END_PHASES and entry.participants and uid not in stored:
             scores = {}
             for participant, own in entry.participants.items():
-                # The owner may have moved the final model, which need not be the last tested one.
-                digest = entry.stored or next(reversed(own.evaluated), "")
+                digest = _choose_digest(entry, own)
                 if digest in own.evaluated:
                     scores[escape.line(participant)] = Measured(together=own.evaluated[digest])
             yield Outcome(

@@ -7,7 +7,12 @@ from fedoperator.common.formatting import join_names
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
 from fedoperator.verdicts import guarantee, memorization
-from fedtrain.contract import GUARANTEE_VERSION, MEMORIZATION_LIMITS, describe_shared_noise
+from fedtrain.contract import (
+    GUARANTEE_VERSION,
+    MEMORIZATION_CAVEAT,
+    MEMORIZATION_LIMITS,
+    describe_shared_noise,
+)
 
 
 def list_measures(training: Training) -> list[str]:
@@ -125,9 +130,9 @@ def _describe_repeats(training: Training) -> Cell:
     spec = training.spec
     if lines := memorization.describe_rounds(training):
         models = (widgets.paragraph(f"After {line}.") for line in lines)
-        return markup.join(
-            [*models, markup.note(f"An AUC of 0.5 is chance. {MEMORIZATION_LIMITS}")]
-        )
+        limits = markup.note(f"An AUC of 0.5 is chance. {MEMORIZATION_LIMITS}")
+        caveat = widgets.paragraph(widgets.prose(MEMORIZATION_CAVEAT))
+        return markup.join([*models, caveat, limits])
     if spec.memorization is not None:
         return "No figures have been reported."
     if spec.recipe is not None and spec.recipe.info.generates and spec.budget is None:

@@ -68,7 +68,7 @@ def _render_metrics(training: Training) -> Raw:
         )
         for other in others
     ]
-    check = ("Memorization", memorization.describe_check(status.metrics))
+    check = ("Memorization", widgets.prose(memorization.describe_check(status.metrics)))
     return markup.join(
         [
             widgets.answer(

@@ -64,6 +64,7 @@ _COMMENTS = {
     "spec.recipe.maxNewTokens": "the longest answer that is generated",
     "spec.recipe.imageSize": "pixels on the longest side",
     "spec.recipe.data.files": f"in {splitting.DATA_FOLDER}/NAME",
+    "spec.evaluation.memorization": "checks only a sample; raise it before a release",
     "spec.keep": "so that you can choose among the checked models",
     "spec.adapters": "LoRA; leave out to train all weights",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
@@ -296,8 +297,9 @@ def _write_block(block: Mapping[str, Any], path: str, comments: Mapping[str, str
     indent = "  " * path.count(".")
     for key, value in block.items():
         comment = comments.get(path + key)
-        if path + key in _BLOCKS:
-            yield f"{indent}{key}:"
+        # The size of the sample needs a line of its own, for its comment.
+        if path + key in _BLOCKS or (key == "evaluation" and "memorization" in value):
+            yield _add_comment(f"{indent}{key}:", comment)
             yield from _write_block(value, f"{path}{key}.", comments)
         elif key == "participants":
             yield f"{indent}{key}:"

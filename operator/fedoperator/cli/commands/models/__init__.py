@@ -122,8 +122,8 @@ def _list(options: argparse.Namespace) -> int:
     metric_columns.print_notes(names, records)
     if (delivered := result.find_result(training)) is not None:
         print("\nResult:", escape.line(result_text.describe(training)))
-        if check := memorization.describe_check(delivered.metrics):
-            print(f"It {check}.")
+        for line in memorization.format_check(delivered.metrics):
+            print(line)
     return 0
 
 

@@ -1,12 +1,20 @@
 """`fedtrain site passages`: show which of a site's records a model repeats."""
 
 import argparse
+import re
+import textwrap
 from pathlib import Path
 
 from fedoperator.cli import parsing, site_flags
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE, training_folder
+from fedtrain.contract import (
+    ANSWERS_FOLDER,
+    PASSAGES_FILE,
+    SAMPLE_CAVEAT,
+    describe_repeats,
+    training_folder,
+)
 
 DESCRIPTION = """\
 Show what evaluation.memorization has found in your records, for the final model of each training,
@@ -15,6 +23,10 @@ or else for the last checked one. The output quotes your records, so keep it pri
 If your consent gives the trainer a scratch claim of its own, the files are on that claim."""
 
 _MAX_BYTES = 2**22
+_OLD_RESULT = re.compile(
+    r"The model repeats (?:no passage of the|a passage of (?P<repeated>\d+) of) (?P<records>\d+) "
+    r"checked records, when it is given the text that comes before\. (?P<source>.*)"
+)
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -63,8 +75,23 @@ def run(options: argparse.Namespace) -> int:
             text = nofollow.read_text(scratch, file, _MAX_BYTES)  # A trainer has written it.
         except (OSError, ValueError) as error:
             raise UsageError(escape.line(f"cannot read {file}: {error}")) from error
-        print(*map(escape.line, [str(file), *text.split("\n")]), sep="\n")
+        print(*map(escape.line, [str(file), *_convert_old_result(text).split("\n")]), sep="\n")
     return 0
+
+
+def _convert_old_result(text: str) -> str:
+    """Reword the first paragraph of a file of 0.6.0, which gave a count of 0 as an all-clear."""
+    title, _, body = text.partition("\n\n")
+    first, _, rest = body.partition("\n\n")
+    if (old := _OLD_RESULT.fullmatch(" ".join(first.split()))) is None:
+        return text
+    counted = describe_repeats(float(old["repeated"] or 0), float(old["records"]))
+    result = (
+        f"Result: {counted}. {old['source']} {SAMPLE_CAVEAT} This result is from fedtrain 0.6.0, "
+        "in which text that many records share could hide long passages too, so check the model "
+        "again."
+    )
+    return "\n\n".join([title, textwrap.fill(result, 100), rest])
 
 
 def _read_final_rounds(out: Path) -> dict[str, int]:

@@ -102,9 +102,39 @@ def _add_metrics(
         )
     others = [item for item in measured.evaluated.items() if item[0] != digest]
     evaluated = dict([*others, (digest, metrics)][-_KEPT_EVALUATIONS:])
+    if task.role is Role.EVALUATE and contract.Memorization.from_metrics(metrics):
+        totals = {key: n for key, n in measured.sampled_from.items() if key != digest}
+        if claim is None and (total := _read_total(folder, task, home)):
+            totals[digest] = total
+        measured = measured.replace(sampled_from=totals)
     if task.round == 0:
         measured = _add_count(measured.replace(initial=metrics), "initial", count)
     return _add_count(measured.replace(evaluated=evaluated), digest, count)
+
+
+def _read_total(folder: RunDir, task: ParticipantTask, home: str) -> int | None:
+    """The number of training records that the task's check of memorization has noted, if any."""
+    scratch, name = folder.scratch(task.participant), contract.SAMPLE_FILE.format(task.round)
+    text = _read(scratch, scratch / home / contract.ANSWERS_FOLDER / name, _PRIVATE_LIMIT)
+    try:
+        return contract.SampleSource.from_json(text).records
+    except ValueError:  # Images before 0.7.0 note none, and the owner then reads no total.
+        return None
+
+
+def describe_new_check(before: Entry, after: Entry, task: ParticipantTask) -> list[str]:
+    """Lines for the owner's terminal, if `add_task` has added a result on memorization."""
+    if task.role is not Role.EVALUATE or task.model is None:
+        return []
+    digest, own = contract.split_digest(task.model.digest)[0], after.participants[task.participant]
+    metrics = own.evaluated.get(digest, {})
+    found = contract.Memorization.from_metrics(metrics)
+    earlier = before.participants.get(task.participant, Measurements())
+    if found is None or earlier.evaluated.get(digest) == metrics:
+        return []
+    subject = f"{after.name}, round {task.round}, memorization at {task.participant}"
+    summary = found.summarize(own.sampled_from.get(digest))
+    return [f"{subject}: {summary}", contract.MEMORIZATION_CAVEAT]
 
 
 def _add_count(measured: Measurements, model: str, count: int | None) -> Measurements:

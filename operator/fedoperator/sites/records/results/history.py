@@ -36,6 +36,8 @@ class Measurements(StatusModel):
     Attributes:
         evaluated: The metrics of the global models, by the digest of their tensors.
         records: The numbers of test records, for `initial`, `alone` and those digests.
+        sampled_from: By digest, the number of training records, of which the check of memorization
+            took a sample.
         unread: Where an evaluation has left metrics that the agent could not read.
     """
 
@@ -43,6 +45,7 @@ class Measurements(StatusModel):
     alone: dict[str, float] = Field(default_factory=dict)
     evaluated: dict[str, dict[str, float]] = Field(default_factory=dict)
     records: dict[str, int] = Field(default_factory=dict)
+    sampled_from: dict[str, int] = Field(default_factory=dict)
     adapted: FineTuning | None = None
     unread: str | None = None
 
