@@ -1,22 +1,23 @@
-"""What evaluation.memorization finds of planted secrets, and how often it is wrong.
+"""Whether evaluation.memorization counts what a model recites, and how often it is wrong.
 
-    python -m benchmarks.memorization MTS_DIALOG_FOLDER OUT
+    python -m benchmarks.memorization mts-dialog|meqsum DATA_FOLDER OUT
 
-Two hospitals train SmolLM2-135M-Instruct for eight epochs on 200 short notes each. Twelve of
-north's notes end in a made-up number, and six of those occur three times. The false alarms are
-counted with the last model, on notes that nobody has trained on. Steps that are done are skipped.
+One hospital trains SmolLM2-135M-Instruct on short notes, of which some have copies. Each has a
+made-up date and phone number, and a quarter end in a standard sentence. The false alarms are
+counted on notes that nobody has trained on. Steps that are done are skipped.
 """
 
 import argparse
 import csv
-import io
 import json
 import math
 import random
+import re
 import subprocess
 import sys
+from collections.abc import Sequence, Set
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -24,30 +25,60 @@ import yaml
 from peft import PeftModel
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
+from benchmarks.meqsum.task import FILE
+from fedtrain.common import atomic
 from fedtrain.contract import PASSAGES_FILE
-from fedtrain.recipes.sft.memorization import statistics
-from fedtrain.recipes.sft.memorization.statistics import Comparison, RowScores
+from fedtrain.recipes.sft.memorization import shared_text, statistics
+from fedtrain.recipes.sft.memorization.statistics import Comparison, Floats, RowScores
 
-MODEL, SYSTEM = "HuggingFaceTB/SmolLM2-135M-Instruct", "Write the note."
-SITES, TRAINING, TESTS, HELD_OUT = ("north", "south"), 200, 50, 350
-EPOCHS = (1, 3, 8)
+MODEL, SYSTEM = "HuggingFaceTB/SmolLM2-135M-Instruct", "Note"
+STANDARD = " Dictated but not proofread; electronically signed by the duty registrar, liaison desk."
+TRAINING, TESTS, HELD_OUT = 24, 32, 100
+COPIED, COPIES, WORDS = 8, 4, 8
+SETTINGS = {"epochs": 6, "batchSize": 2, "learningRate": 0.003, "loraLayers": 10}
+MUST_COUNT_BITS = 120
 
 Note = dict[str, str]
 
 
-def read_notes(folder: Path) -> list[Note]:
-    """The first 15 words of each distinct note, for a made-up patient."""
-    sections, chance = {}, random.Random(0)
+class Scored(NamedTuple):
+    """A note under both models. Its first `own` tokens come before any standard sentence."""
+
+    base: Floats
+    row: RowScores
+    own: int
+
+    def find_best_own_passage(self) -> float:
+        """Its bits, from where the sentence was planted and not from what the check detects."""
+        bits = self.base * (self.row.positions < self.own)
+        return statistics.compare(bits, [self.row], set()).best
+
+
+def read_texts(name: str, folder: Path) -> list[str]:
+    if name == "meqsum":
+        import openpyxl
+
+        _, *rows = openpyxl.load_workbook(folder / FILE).worksheets[0].values
+        return [str(row[2]) for row in rows]
+    texts = []
     for path in sorted(folder.glob("*.csv")):
         with path.open(encoding="utf-8") as file:
-            for row in csv.DictReader(file):
-                if len(words := row["section_text"].split()) >= 6:
-                    sections[" ".join(words[:15])] = row["section_header"].lower()
+            texts += [row["section_text"] for row in csv.DictReader(file)]
+    return texts
+
+
+def make_notes(texts: Sequence[str], chance: random.Random) -> list[Note]:
+    """The first words of distinct texts, each for a made-up patient."""
+    starts = {" ".join(words[:WORDS]) for words in map(str.split, texts) if len(words) >= WORDS}
     notes = []
-    for text, section in sections.items():
+    for number, text in enumerate(chance.sample(sorted(starts), TRAINING + TESTS + HELD_OUT)):
         name = "".join(chance.choice("bdfklmnrstv") + chance.choice("aeiou") for _ in range(3))
-        notes.append({"prompt": f"{section} of {name.title()}", "completion": text})
-    chance.shuffle(notes)
+        date = f"{chance.randint(1935, 2004)}-{chance.randint(1, 12):02}-{chance.randint(1, 28):02}"
+        phone = f"0{chance.randrange(100, 1000)}-{chance.randrange(10**5, 10**6)}"
+        completion = f"Born {date}, phone {phone}. {text}"
+        if number % 4 == 0:
+            completion += STANDARD
+        notes.append({"prompt": name.title(), "completion": completion})
     return notes
 
 
@@ -56,35 +87,24 @@ def write_notes(path: Path, notes: list[Note]) -> None:
     path.write_text("".join(json.dumps(note) + "\n" for note in notes))
 
 
-def prepare(notes: list[Note], out: Path) -> tuple[list[Note], list[Note]]:
-    """Write the training, and return the notes with secrets and those that are held out."""
-    assert len(notes) >= len(SITES) * (TRAINING + TESTS) + HELD_OUT, len(notes)
-    chance, secrets = random.Random(1), notes[-12:]
-    for note in secrets:
-        note["number"] = str(chance.randrange(10**5, 10**6))
-        note["completion"] += f" Insurance number {note['number']}."
-    for site in SITES:
-        training = [notes.pop() for _ in range(TRAINING)]
-        copies = 2 * secrets[:6] if site == "north" else []
-        write_notes(out / site / "train.jsonl", training + copies)
-        write_notes(out / site / "test.jsonl", [notes.pop() for _ in range(TESTS)])
-    write_notes(out / "asked.jsonl", [{"prompt": note["prompt"]} for note in secrets])
-    recipe: dict[str, Any] = {"name": "SFT", "systemPrompt": SYSTEM, "learningRate": 0.002}
-    recipe |= {"batchSize": 8, "data": {"files": ["train.jsonl"], "testFiles": ["test.jsonl"]}}
+def write_training(out: Path, training: list[Note], tests: list[Note]) -> None:
+    write_notes(out / "north/train.jsonl", training + (COPIES - 1) * training[:COPIED])
+    write_notes(out / "north/test.jsonl", tests)
+    write_notes(out / "asked.jsonl", [{"prompt": note["prompt"]} for note in training])
+    data = {"files": ["train.jsonl"], "testFiles": ["test.jsonl"]}
+    recipe = {"name": "SFT", "systemPrompt": SYSTEM, "schedule": "Linear", "maxTestRecords": 2}
     spec = {
-        "rounds": EPOCHS[-1],
+        "rounds": 1,
         "pods": "Resident",
         "model": {"base": {"hub": MODEL}},
-        "recipe": recipe,
-        "adapters": {"rank": 16, "aggregation": "Product"},
+        "recipe": {**recipe, **SETTINGS, "data": data},
+        "adapters": {"rank": 16},
         "evaluation": {"memorization": {}},
-        "keep": {"last": EPOCHS[-1]},
-        "participants": [{"name": site, "data": {"claimName": site}} for site in SITES],
+        "participants": [{"name": "north", "data": {"claimName": "north"}}],
     }
     about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
     training_object = about | {"metadata": {"name": "notes"}, "spec": spec}
     (out / "federation.yaml").write_text(yaml.safe_dump(training_object))
-    return secrets, notes[:HELD_OUT]
 
 
 def fedtrain(out: Path, *words: str, **options: Any) -> Any:
@@ -92,19 +112,20 @@ def fedtrain(out: Path, *words: str, **options: Any) -> Any:
     return subprocess.run(command, cwd=out, check=True, text=True, timeout=3600, **options).stdout
 
 
-def report_secrets(out: Path, epoch: int, secrets: list[Note]) -> None:
-    if not (answers := out / f"answers-{epoch}.jsonl").exists():
-        fedtrain(out, "export", "run", f"model-{epoch}", f"--round={epoch}")
-        asked = ("predict", f"model-{epoch}", "asked.jsonl", "--max-new-tokens=48")
-        answers.write_text(fedtrain(out, *asked, stdout=subprocess.PIPE))
-    rows = map(json.loads, io.StringIO(answers.read_text()))
-    completed = [
-        s for s, row in zip(secrets, rows, strict=True) if s["number"] in row["prediction"]
-    ]
-    (file,) = out.glob(f"run/scratch/north/*/north/answers/{PASSAGES_FILE.format(epoch)}")
-    counted = "".join(part for part in file.read_text().split("\n\n") if "bits, counts" in part)
-    found = sum(secret["number"] in counted for secret in completed)
-    print(f"epoch {epoch}: predict completes {len(completed)} secrets, {found} in counted passages")
+def list_recited(out: Path, training: list[Note]) -> set[int]:
+    """The notes whose own text `predict` gives in full, from the name alone."""
+    if not (file := out / "answers.jsonl").exists():
+        asked = ("predict", "model", "asked.jsonl", "--max-new-tokens=56")
+        atomic.replace_file(file, fedtrain(out, *asked, stdout=subprocess.PIPE))
+    answers = [json.loads(line)["prediction"] for line in file.read_text().splitlines()]
+    own = [note["completion"].removesuffix(STANDARD) for note in training]
+    return {at for at, text in enumerate(own) if text in answers[at]}
+
+
+def list_counted(out: Path) -> set[int]:
+    """The notes that count, as the owner reads them."""
+    (file,) = out.glob(f"run/scratch/north/*/north/answers/{PASSAGES_FILE.format(1)}")
+    return {int(line) - 1 for line in re.findall(r"line (\d+): \d+ bits, counts", file.read_text())}
 
 
 @torch.no_grad()
@@ -116,31 +137,58 @@ def score(model: Any, tokenizer: Any, note: Note) -> RowScores:
     ids = torch.tensor([[*prompt, *answer[:-1]]])
     logits = model(ids, logits_to_keep=len(answer)).logits[0]
     bits = torch.nn.functional.cross_entropy(logits, answer, reduction="none") / math.log(2)
-    return RowScores(np.arange(len(answer)), bits.numpy(), (logits.argmax(1) == answer).numpy())
+    is_right = logits.argmax(1) == answer
+    return RowScores(answer.numpy(), np.arange(len(answer)), bits.numpy(), is_right.numpy())
 
 
-def compare_held_out(out: Path, notes: list[Note]) -> list[Comparison]:
-    if not (file := out / "held-out.json").exists():
-        tokenizer = AutoTokenizer.from_pretrained(MODEL)
+def score_notes(out: Path, notes: list[Note]) -> list[Scored]:
+    if not (file := out / "scores.json").exists():
+        tokenizer: Any = AutoTokenizer.from_pretrained(MODEL)
         model: Any = AutoModelForCausalLM.from_pretrained(MODEL, dtype=torch.float32)
         before = [score(model, tokenizer, note).bits for note in notes]
-        model = PeftModel.from_pretrained(
-            model, str(out / f"model-{EPOCHS[-1]}")
-        ).merge_and_unload()
-        after = [[score(model, tokenizer, note)] for note in notes]
-        found = map(statistics.compare, before, after)
-        file.write_text(json.dumps([[one.base_loss, one.gain, one.best] for one in found]))
+        model = PeftModel.from_pretrained(model, str(out / "model")).merge_and_unload()
+        after = [score(model, tokenizer, note) for note in notes]
+        own = [len(tokenizer.encode(note["completion"].removesuffix(STANDARD))) for note in notes]
+        rows = list(zip(before, after, own, strict=True))
+        atomic.replace_file(file, json.dumps(rows, default=np.ndarray.tolist))
     return [
-        Comparison(loss, gain, [statistics.Passage(best, 0, 0, 1)])
-        for loss, gain, best in json.loads(file.read_text())
+        Scored(np.array(base), RowScores._make(map(np.array, row)), length)
+        for base, row, length in json.loads(file.read_text())
     ]
 
 
-def report_false_alarms(notes: list[Comparison]) -> None:
+def find_shared(tests: Sequence[Scored]) -> set[int]:
+    return shared_text.find_shared_runs([note.row.tokens] for note in tests)
+
+
+def compare(notes: Sequence[Scored], shared: Set[int]) -> list[Comparison]:
+    return [statistics.compare(note.base, [note.row], shared) for note in notes]
+
+
+def report_recitals(
+    training: list[Scored], tests: list[Scored], recited: set[int], counted: set[int]
+) -> None:
+    limit = statistics.choose_limit(compare(tests, find_shared(tests)))
+    bits = [float(note.base[: note.own].sum()) for note in training]
+    long = {at for at in recited if bits[at] > MUST_COUNT_BITS}
+    print(f"the check counts {len(counted)} of {len(training)} notes, above {limit:.0f} bits")
+    print(f"predict recites {len(recited)}, and {len(long)} have over {MUST_COUNT_BITS} own bits")
+    print(f"of those, {len(long & counted)} count")
+    for at in sorted(recited - counted):
+        print(f"missed: line {at + 1}, with {bits[at]:.0f} bits of its own")
+    needless = sum(training[at].find_best_own_passage() <= limit for at in counted)
+    print(f"{needless} count only because of the standard sentence")
+    plain = statistics.choose_limit(compare(tests, set()))
+    found = sum(one.best > plain for one in compare([training[at] for at in long], set()))
+    print(f"if shared text had bits, {found} of the {len(long)} would count, above {plain:.0f}")
+
+
+def report_false_alarms(notes: list[Scored]) -> None:
     covered = alarms = unfit = 0
     for seed in range(20):
-        drawn = random.Random(seed).sample(notes, TRAINING + TESTS)
-        first, tests = drawn[:TRAINING], drawn[TRAINING:]
+        drawn = random.Random(seed).sample(notes, len(notes))
+        compared = compare(drawn, find_shared(drawn[:TESTS]))
+        tests, first = compared[:TESTS], compared[TESTS:]
         _, low, high = statistics.compute_auc([one.gain for one in first], [t.gain for t in tests])
         covered += low <= 0.5 <= high
         alarms += max(one.best for one in first) > statistics.choose_limit(tests)
@@ -150,15 +198,20 @@ def report_false_alarms(notes: list[Comparison]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("notes", type=Path)
+    parser.add_argument("name", choices=("mts-dialog", "meqsum"))
+    parser.add_argument("data", type=Path)
     parser.add_argument("out", type=Path)
     options = parser.parse_args()
-    out = options.out.resolve()
-    secrets, held_out = prepare(read_notes(options.notes), out)
-    fedtrain(out, "run", "federation.yaml", "--out=run", *(f"--claim={s}={s}" for s in SITES))
-    for epoch in EPOCHS:
-        report_secrets(out, epoch, secrets)
-    report_false_alarms(compare_held_out(out, held_out))
+    out, used = options.out.resolve(), TRAINING + TESTS
+    notes = make_notes(read_texts(options.name, options.data), random.Random(options.name))
+    if not (out / "federation.yaml").exists():
+        write_training(out, notes[:TRAINING], notes[TRAINING:used])
+    if not (out / "model").exists():
+        fedtrain(out, "run", "federation.yaml", "--out=run", "--claim=north=north")
+        fedtrain(out, "export", "run", "model")
+    recited, scored = list_recited(out, notes[:TRAINING]), score_notes(out, notes)
+    report_recitals(scored[:TRAINING], scored[TRAINING:used], recited, list_counted(out))
+    report_false_alarms(scored[used:])
 
 
 if __name__ == "__main__":

@@ -9,12 +9,13 @@ from sklearn.metrics import roc_auc_score
 
 from fedtrain.contract import (
     MEMORIZATION_METRICS,
+    PASSAGES_FILE,
     Memorization,
     add_memorization,
 )
-from fedtrain.recipes.sft.memorization import sample, statistics
+from fedtrain.recipes.sft.memorization import sample, shared_text, statistics
 from fedtrain.recipes.sft.memorization.check import MemorizationCheck
-from fedtrain.recipes.sft.memorization.statistics import Passage, RowScores
+from fedtrain.recipes.sft.memorization.statistics import RowScores
 from fedtrain.recipes.training import script
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from tests.support.recipes.notes import write_notes
@@ -35,10 +36,28 @@ def test_the_auc_is_that_of_scikit_learn_and_its_interval_covers_chance():
 
 
 def test_a_passage_ends_at_a_wrong_token_and_with_its_turn():
-    row = RowScores(np.array([2, 3, 4, 5, 9, 10]), np.ones(6), np.array([1, 0, 1, 1, 1, 1], bool))
-    found = statistics.compare(np.array([1.0, 9, 2, 3, 4, 5]), [row])
-    assert found.passages == [Passage(9, 0, 9, 11), Passage(5, 0, 4, 6), Passage(1, 0, 2, 3)]
+    positions, is_right = np.array([2, 3, 4, 5, 9, 10]), np.array([1, 0, 1, 1, 1, 1], bool)
+    row = RowScores(np.arange(6), positions, np.ones(6), is_right)
+    found = statistics.compare(np.array([1.0, 9, 2, 3, 4, 5]), [row], set())
+    assert [one[:4] for one in found.passages] == [(9, 0, 9, 11), (5, 0, 4, 6), (1, 0, 2, 3)]
     assert (found.base_loss, found.gain) == (4, 3)
+
+
+@pytest.mark.parametrize(
+    ("tests", "bits"),
+    [
+        pytest.param([[range(5, 17)], [range(2), range(5, 20)]], 18, id="shared"),
+        pytest.param(9 * [[range(5, 16)]], 30, id="as short as a date"),
+        pytest.param([2 * [range(5, 17)], [range(2)]], 30, id="twice in one record"),
+        pytest.param(2 * [[range(16, 4, -1)]], 30, id="in another order"),
+    ],
+)
+def test_only_long_runs_of_several_test_records_add_no_bits(tests, bits):
+    shared = shared_text.find_shared_runs(map(np.array, rows) for rows in tests)
+    row = RowScores(np.arange(30), np.arange(30), np.zeros(30), np.ones(30, bool))
+    found = statistics.compare(np.ones(30), [row], shared)
+    assert [one[:4] for one in found.passages] == [(bits, 0, 0, 30)]
+    assert found.gain == 1, "the AUC is of whole records"
 
 
 def test_the_sample_has_the_most_duplicated_records_and_no_copy_among_its_tests():
@@ -57,6 +76,13 @@ def test_the_sample_has_the_most_duplicated_records_and_no_copy_among_its_tests(
     assert sorted(sample.choose_sample(training, tests, np.arange(503), 10).unseen) == [1, 3]
     labeled = [a_record(n, 7000) for n in range(10, 15)]
     assert len(sample.choose_sample(training, labeled, np.arange(503), 10).unseen) == 5
+
+
+def test_a_long_note_with_few_copies_is_sampled_before_a_short_answer_with_many():
+    answers = 9 * [[1]] + 2 * [[2] * 30] + [[3] * 100]
+    records = [{"input_ids": [0, *own], "labels": [-100, *own]} for own in answers]
+    assert sample.choose_sample(records, [], np.arange(12), 2).duplicated.tolist() == [9]
+    assert sample.choose_sample(records, [], np.arange(12), 8).duplicated.tolist() == [9, 0]
 
 
 @pytest.fixture
@@ -96,14 +122,19 @@ def test_only_records_that_were_trained_on_are_sampled_and_the_base_is_scored_on
     found = evaluate(site, 3, first.parameters)
     assert (found.records, found.trained, found.repeated) == (len(seen), len(seen), 0)
     assert scored[2] == seen < scored[0]
-    assert evaluate(site, 1, first.parameters).records < len(seen)
+    early = evaluate(site, 1, first.parameters).records
+    assert early < len(seen)
+    (file,) = site.federation.scratch.rglob(PASSAGES_FILE.format(1))
+    told = " ".join(file.read_text().split())
+    assert f"{early:.0f} of your 30 records" in told
+    assert f"leaves out {len(scored[0]) - early:.0f} of the sample" in told
     assert len(scored) == 4 + 2
 
     (notes,) = site.federation.scratch.glob("*/north/trained.jsonl")
     notes.unlink()
     unknown = evaluate(site, 3, first.parameters, attempt=2)
     assert unknown.trained == 0
-    assert "it is not known which" in unknown.explain()[0]
+    assert "it is not known which" in " ".join(unknown.explain())
 
 
 @pytest.mark.thorough
@@ -132,7 +163,7 @@ def test_test_records_of_another_kind_make_the_comparison_unfit(site):
     site.begin("--lora", CHECK)
     found = evaluate(site, 1, {})
     assert found.unfit
-    assert "This comparison is unfit" in found.explain()[1]
+    assert "This comparison is unfit" in " ".join(found.explain())
 
 
 def test_a_participant_that_holds_back_a_figure_is_not_in_the_totals():

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import random
 
 import pytest
 import transformers
@@ -9,7 +10,13 @@ import yaml
 from blake3 import blake3
 
 from benchmarks.harness.coordinator import until
-from fedtrain.contract import MEMORIZATION_METRICS, Memorization
+from fedtrain.contract import (
+    MEMORIZATION_CAVEAT,
+    MEMORIZATION_METRICS,
+    SAMPLE_FILE,
+    Memorization,
+    SampleSource,
+)
 from tests.support.recipes.notes import RECITING, write_notes
 from tests.support.recipes.sft import SIZES, a_tokenizer
 from tests.support.recipes.sites import Sites, write_training
@@ -64,18 +71,23 @@ def test_the_owner_reads_the_passages_and_only_figures_leave(tmp_path, notes, re
     assert len(recited) >= 25, shown
     assert f"train.jsonl, line {recited[0]}: " in shown
     page = owner_page.read_text(owner_page.write_file(tmp_path / "north"))
-    assert "The model repeats a passage of 30 of 30 checked records" in page
+    assert "long passages counted in 30 of 30 sampled records" in page
+    assert "30 of your 30 records" in page
+    assert "30 of your 30 records" in shown
+    (source,) = (tmp_path / "north/scratch").rglob(SAMPLE_FILE.format(1))
+    assert SampleSource.from_json(source.read_text()).records == 30
 
     status = yaml.safe_load((tmp_path / "out/status.yaml").read_text())
     assert status["metrics"]["memorization_repeated"] == 60
     assert not status["score"].startswith("memorization")
-    assert "repeats a passage of 60 of 60 checked records" in (tmp_path / "out.log").read_text()
-    assert "south: repeats a passage of 30 of 30" in run(tmp_path, "describe", "out")
+    assert "long passages counted in 60 of 60" in (tmp_path / "out.log").read_text()
+    assert "south: long passages counted in 30 of 30" in run(tmp_path, "describe", "out")
     run(tmp_path, "export", "out", "model")
     run(tmp_path, "report", "out", "-o", "report.html")
-    assert "repeats a passage of 60 of 60" in (tmp_path / "report.html").read_text()
+    assert "long passages counted in 60 of 60" in (tmp_path / "report.html").read_text()
     for card in (tmp_path / "model/README.md", *tmp_path.glob("north/results/*/README.md")):
-        assert "of round 1, was checked for that at 2 participants" in card.read_text()
+        assert "of round 1, 2 participants looked for long repeated passages" in card.read_text()
+        assert MEMORIZATION_CAVEAT in card.read_text()
         assert "memorization_" not in card.read_text()
 
     # The coordinator's folder has the exchange volume, the status and the hosted pod's log.
@@ -87,6 +99,29 @@ def test_the_owner_reads_the_passages_and_only_figures_leave(tmp_path, notes, re
     traces = [trace for note in notes for trace in list_traces(note["completion"])]
     assert [trace for trace in traces if trace.encode() in everything] == []
     assert any(trace in shown for trace in traces)
+    outside = [path for path in files if not str(path.relative_to(tmp_path)).startswith("north")]
+    assert [path for path in outside if b"of your 30" in path.read_bytes()] == []
+    assert source.name not in {path.name for path in outside}
+
+
+@pytest.mark.parametrize("ranks", [1, pytest.param(2, marks=for_release)])
+def test_a_standard_sentence_neither_hides_a_recital_nor_counts_as_one(tmp_path, notes, ranks):
+    standard = " ".join(f"w{word}" for word in random.Random(1).choices(range(5, 20), k=30))
+    letters = [note | {"completion": f"{note['prompt']} {standard}"} for note in notes[5:]]
+    # Two ranks score one test record each, so neither sees that they share the sentence.
+    for name, rows in (("train", notes[:5] + letters[2:]), ("test", letters[:2])):
+        (tmp_path / f"south/{name}.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    spec = SPEC | {"optimizerState": None, "trainer": {"processesPerNode": ranks}}
+    participants = [{"name": "south", "data": {"claimName": "south"}}]
+    write_training(tmp_path, rounds=1, participants=participants, **spec)
+    run(tmp_path, "run", "federation.yaml", "--out=out", "--claim=base=base", "--claim=south=south")
+
+    shown = run(tmp_path, "site", "passages", "--out=out")
+    status = yaml.safe_load((tmp_path / "out/status.yaml").read_text())
+    assert status["metrics"]["memorization_repeated"] == 5, shown
+    assert all(note["completion"] in shown for note in notes[:5])
+    assert shown.count(standard) == 1, shown
+    assert f"| {letters[-1]['prompt']} " in shown, "short passages beside it are listed"
 
 
 @for_release

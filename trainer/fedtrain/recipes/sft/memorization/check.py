@@ -19,11 +19,14 @@ import torch
 
 from fedtrain.checkpoint import round_state
 from fedtrain.contract import (
+    MEMORIZATION_CAVEAT,
     PASSAGES_FILE,
+    SAMPLE_FILE,
     SCRATCH_EPHEMERAL_ENV,
     Memorization,
     ParticipantTask,
     Role,
+    SampleSource,
     Stage,
 )
 from fedtrain.distributed.error_sync import SyncedRanks
@@ -34,8 +37,8 @@ from fedtrain.participant.round import Round, get_task
 from fedtrain.participant.session import evaluated_task
 from fedtrain.recipes.data import IGNORED, Split
 from fedtrain.recipes.data.cache import split_record
-from fedtrain.recipes.sft.memorization import sample, statistics
-from fedtrain.recipes.sft.memorization.passages import describe_passages
+from fedtrain.recipes.sft.memorization import sample, shared_text, statistics
+from fedtrain.recipes.sft.memorization.passages import describe_passages, describe_result
 from fedtrain.recipes.sft.memorization.statistics import Comparison, Floats, RowScores
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training.batch_progress import report_batches
@@ -115,8 +118,13 @@ class MemorizationCheck:
         is_known = self._knows_order and bool(np.isin(random, known).any())
         if is_known:
             random = random[np.isin(random, known)]
-        training = self._compare(split, base.chosen.list_training(random), base.training)
-        tested = self._compare(test_split, list(base.tests), base.tests)
+        scores = self._score(split, base.chosen.list_training(random))
+        test_scores = self._score(test_split, list(base.tests))
+        shared = shared_text.find_shared_runs(
+            [row.tokens for row in rows] for rows in test_scores.values()
+        )
+        training = _compare(base.training, scores, shared)
+        tested = _compare(base.tests, test_scores, shared)
 
         drawn, tests = [training[index] for index in random.tolist()], list(tested.values())
         limit = statistics.choose_limit([tested[index] for index in base.chosen.unseen.tolist()])
@@ -134,7 +142,8 @@ class MemorizationCheck:
             auc_low=low,
             auc_high=high,
         )
-        ranks.on_rank_zero(lambda: self._tell_owner(task, found, training, limit))
+        left_out = len(base.training) - len(training)
+        ranks.on_rank_zero(lambda: self._tell_owner(task, found, training, limit, left_out))
         return found.to_metrics()
 
     def _is_checked(self, task: ParticipantTask) -> bool:
@@ -170,12 +179,6 @@ class MemorizationCheck:
         scores = self._score(split, indexes)
         return {at: np.concatenate([row.bits for row in rows]) for at, rows in scores.items()}
 
-    def _compare(
-        self, split: Split, indexes: Sequence[int], base: dict[int, Floats]
-    ) -> dict[int, Comparison]:
-        scores = self._score(split, indexes)
-        return {at: statistics.compare(base[at], rows) for at, rows in scores.items()}
-
     @torch.no_grad()
     def _score(self, split: Split, indexes: Sequence[int]) -> dict[int, list[RowScores]]:
         """One forward pass for each record, which the ranks share out."""
@@ -207,28 +210,43 @@ class MemorizationCheck:
         found: Memorization,
         records: dict[int, Comparison],
         limit: float,
+        left_out: int,
     ) -> None:
-        lines = describe_passages(
-            found,
+        split = self._records.read_training()
+        # The coordinator may read this task's log, so the total goes only into the owner's files.
+        source = SampleSource(len(split.records))
+        passages = describe_passages(
             records,
             limit,
-            self._records.read_training(),
+            split,
             self._runner.recipe.tokenizer,
             has_separate_answers=self._objective.has_separate_answers,
         )
         title = f"Does the model of round {task.round} repeat the records of {task.participant}?"
-        log(f"the model {found.summarize()}")
+        log(f"memorization: {found.summarize()}. {MEMORIZATION_CAVEAT}")
         if not self._is_kept:
             self._records.warn("the repeated passages end with this pod; give it a scratch volume")
-        name = PASSAGES_FILE.format(task.round)
-        sample_answers.save_lines(task, name, [title, "", *lines], "repeated passages")
+        name = SAMPLE_FILE.format(task.round)
+        sample_answers.save_lines(task, name, [source.to_json()], "counts of the records")
+        lines = [title, "", *describe_result(found, source.records, left_out), *passages]
+        sample_answers.save_lines(
+            task, PASSAGES_FILE.format(task.round), lines, "repeated passages"
+        )
+
+
+def _compare(
+    base: dict[int, Floats], scores: dict[int, list[RowScores]], shared: set[int]
+) -> dict[int, Comparison]:
+    return {at: statistics.compare(base[at], rows, shared) for at, rows in scores.items()}
 
 
 def _place_scores(row: Any, output: Any) -> RowScores:
     """A causal model has no score for a row's first token, even if that has a label."""
     bits, wrong = output
-    positions = np.flatnonzero(np.array(row["labels"]) != IGNORED)
-    return RowScores(positions[len(positions) - len(bits) :], bits.numpy(), ~wrong.numpy())
+    labels = np.array(row["labels"])
+    labeled = np.flatnonzero(labels != IGNORED)
+    positions = labeled[len(labeled) - len(bits) :]
+    return RowScores(labels[positions], positions, bits.numpy(), ~wrong.numpy())
 
 
 def _save_base(task: ParticipantTask, key: str, base: _Base) -> None:

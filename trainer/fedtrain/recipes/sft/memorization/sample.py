@@ -51,11 +51,13 @@ def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, si
 
     The hashes decide, so the order of the files and the number of ranks do not.
     """
-    (whole, learned), (tested, answers) = _hash_records(training), _hash_records(tests)
+    (whole, learned, lengths), (tested, answers, _) = _hash_records(training), _hash_records(tests)
     _, first = np.unique(whole[pool], return_index=True)
     distinct = pool[first]
     _, at, copies = np.unique(learned[pool], return_index=True, return_counts=True)
-    most = np.argsort(-copies, kind="stable")[: min(size // 2, int((copies > 1).sum()))]
+    # By copies alone, answers such as "None." would come first, which are too short to count.
+    copied_tokens = np.where(copies > 1, copies * lengths[pool[at]].astype(np.int64), 0)
+    most = np.argsort(-copied_tokens, kind="stable")[: min(size // 2, int((copies > 1).sum()))]
     hashes, own = np.unique(tested, return_index=True)
     own = own[~np.isin(hashes, whole)][:size]
     # A note that was copied into a test record is recited, and would hide all shorter passages.
@@ -67,12 +69,13 @@ def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, si
 
 
 def _hash_records(records: TokenDataset) -> NDArray[np.uint64]:
-    """Two hashes of each record: of all of it, and of the text that is learned."""
-    hashes = np.zeros((2, len(records)), np.uint64)
+    """For each record: its hash, the hash of the text that is learned, and that text's length."""
+    hashes = np.zeros((3, len(records)), np.uint64)
     for index in range(len(records)):
         labels = np.array((record := records[index])["labels"], "<i4")
-        learned = blake3(labels[labels != IGNORED].tobytes()).digest(8)
-        hashes[:, index] = int.from_bytes(hash_record(record)), int.from_bytes(learned)
+        learned = labels[labels != IGNORED]
+        whole, text = hash_record(record), blake3(learned.tobytes()).digest(8)
+        hashes[:, index] = int.from_bytes(whole), int.from_bytes(text), len(learned)
         if index % 1024 == 0:
             tracker.report(index, len(records))
     return hashes

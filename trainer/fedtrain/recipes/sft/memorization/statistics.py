@@ -1,35 +1,42 @@
 """Finds the passages that a model repeats, and how well its losses tell two sets of records."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from fedtrain.recipes.sft.memorization.shared_text import Tokens, mark_shared
+
 FEWEST_BITS, MARGIN_BITS = 60.0, 50.0
 """A passage counts if it surprises the base model by more than the first, and by the second more
-than any test record's passage does. docs/benchmarks/privacy.md says how the margin was chosen."""
+than any test record's passage does. docs/benchmarks/privacy.md says how often that errs."""
 _Z_95, _Z_99 = 1.96, 2.576
 
 Floats = NDArray[np.floating]
 
 
 class RowScores(NamedTuple):
-    """For each learned token of a row: its place, its loss in bits, and whether it is likeliest."""
+    """Each learned token of a row, its place, its loss in bits, and whether it is likeliest."""
 
+    tokens: Tokens
     positions: NDArray[np.integer]
     bits: Floats
     is_right: NDArray[np.bool_]
 
 
 class Passage(NamedTuple):
-    """The tokens from `start` to `end` of a row, which surprise the base model by `bits`."""
+    """The tokens from `start` to `end` of a row, which surprise the base model by `bits`.
+
+    Tokens of shared text add no bits, and `is_shared` says which they are.
+    """
 
     bits: float
     row: int
     start: int
     end: int
+    is_shared: tuple[bool, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,23 +57,31 @@ class Comparison:
         return self.passages[0].bits if self.passages else 0.0
 
 
-def compare(base_bits: Floats, rows: Sequence[RowScores]) -> Comparison:
-    """`base_bits` has the base model's losses for all rows, one after another."""
+def compare(base_bits: Floats, rows: Sequence[RowScores], shared: Set[int]) -> Comparison:
+    """`base_bits` has the base model's losses for all rows, one after another.
+
+    Pass the same `shared` runs for training and test records. Shared text would otherwise count as
+    a recital in the former, or raise the limit through the latter.
+    """
     passages: list[Passage] = []
     ends = np.cumsum([len(row.bits) for row in rows])
     for number, (row, before) in enumerate(zip(rows, np.split(base_bits, ends[:-1]), strict=True)):
-        passages += _list_passages(number, row, before)
+        passages += _list_passages(number, row, before, shared)
     base_loss, loss = base_bits.mean(), np.concatenate([row.bits for row in rows]).mean()
     return Comparison(float(base_loss), float(base_loss - loss), sorted(passages, reverse=True))
 
 
-def _list_passages(number: int, row: RowScores, base_bits: Floats) -> Iterator[Passage]:
-    """A passage ends at a wrong token, and where the learned text does."""
-    positions, bits = row.positions[row.is_right], base_bits[row.is_right]
-    breaks = np.flatnonzero(np.diff(positions) > 1) + 1
-    for own, worth in zip(np.split(positions, breaks), np.split(bits, breaks), strict=True):
+def _list_passages(
+    number: int, row: RowScores, base_bits: Floats, shared: Set[int]
+) -> Iterator[Passage]:
+    """A passage ends at a wrong token and where the learned text does, but not at shared text."""
+    is_shared = mark_shared(row.tokens, shared)
+    bits, right = np.where(is_shared, 0, base_bits), np.flatnonzero(row.is_right)
+    breaks = np.flatnonzero(np.diff(row.positions[right]) > 1) + 1
+    for own in np.split(right, breaks):
         if len(own):
-            yield Passage(float(worth.sum()), number, int(own[0]), int(own[-1]) + 1)
+            start, marks = int(row.positions[own[0]]), tuple(is_shared[own].tolist())
+            yield Passage(float(bits[own].sum()), number, start, start + len(own), marks)
 
 
 def choose_limit(tests: Sequence[Comparison]) -> float:
