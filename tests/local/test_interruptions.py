@@ -5,6 +5,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.privacy import slow_step
+
 pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
 
@@ -36,9 +38,29 @@ def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_fail
         _, err = process.communicate(timeout=20)
         assert process.returncode == 128 + number
         assert "rerun the same command" in err
+        assert "the round of a was not saved" in err, "the script does not call rnd.resume"
         assert federation.processes == []
     assert federation.run().returncode == 0
     assert [p["state"] for p in federation.records[1]["status"]["participants"]] == ["Accepted"]
+
+
+@pytest.mark.release
+@pytest.mark.linux
+@pytest.mark.parametrize(("to_all", "pods"), [(False, "PerRound"), (True, "Resident")])
+def test_sigterm_in_a_step_of_12_seconds_repeats_no_step(
+    federation: Any, to_all: bool, pods: str
+) -> None:
+    (federation.folder / "train.py").write_text(slow_step.SCRIPT)
+    federation.of(rounds=1, pods=pods, privacy={"budget": {"epsilon": 3, "delta": 1e-5}})
+    federation.change(participants=[{"name": "a", "scratch": {"claimName": "a"}}])
+    process = federation.start()
+    slow_step.wait_for_pause(federation.folder)
+    slow_step.terminate([process.pid, *(federation.processes if to_all else ())])
+    _, err = process.communicate(timeout=90)
+    assert federation.run().returncode == 0
+    assert slow_step.count_steps(federation.folder) == slow_step.STEPS
+    assert "waiting up to" in err
+    assert "not saved" not in err
 
 
 @pytest.mark.release

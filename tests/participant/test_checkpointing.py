@@ -19,7 +19,7 @@ import pytest
 
 from fedtrain import rounds
 from fedtrain.checkpoint import round_state, storage
-from fedtrain.contract import SCRATCH_ENV, SCRATCH_EPHEMERAL_ENV, TASK_ENV, ModelRef
+from fedtrain.contract import SCRATCH_ENV, SCRATCH_EPHEMERAL_ENV, TASK_ENV, UNSAVED, ModelRef
 from fedtrain.distributed.checkpoint_sync import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
@@ -177,6 +177,47 @@ def test_a_real_torchrun_does_not_cut_the_saving_short(attempts: Attempts) -> No
     assert (ended.code, ended.message.reason) == (75, "Terminated"), ended.log
     (saved,) = attempts.checkpoints
     assert f"began with {{'step': {saved.name}}}" in attempts.succeed(2, NOISY="1").log
+
+
+ENDLESS_STEP = """\
+import time
+import numpy as np
+from fedtrain import rounds
+
+for rnd in rounds({"w": np.zeros(4, np.float32)}):
+    rnd.resume()
+    print("in a step", flush=True)
+    time.sleep(600)
+"""
+
+
+def test_a_step_that_outlasts_the_grace_period_ends_unsaved(attempts: Attempts) -> None:
+    attempts.write(ENDLESS_STEP)
+    running = attempts.start(1, command=[sys.executable, str(attempts.script)], FEDTRAIN_GRACE="1")
+    running.wait_for("in a step")
+    running.process.send_signal(signal.SIGTERM)
+    ended = running.end(seconds=20)
+    assert (ended.message.reason, ended.message.result) == ("Terminated", {UNSAVED: True})
+
+
+FAILS_WITH_WORKERS = """\
+import torch
+from fedtrain import rounds
+
+loop = rounds(torch.nn.Linear(1, 1))  # the name keeps the round open until Python exits
+for rnd in loop:
+    rnd.resume()
+    batches = iter(torch.utils.data.DataLoader(range(9), num_workers=1, persistent_workers=True))
+    raise ValueError(next(batches))
+"""
+
+
+@for_release
+def test_workers_that_put_off_sigterm_let_a_failed_script_exit(attempts: Attempts) -> None:
+    attempts.write(FAILS_WITH_WORKERS)
+    ended = attempts.start(1, command=[sys.executable, str(attempts.script)]).end(seconds=90)
+    assert ended.message.reason == "ScriptFailed"
+    assert "DataLoader worker" not in ended.log
 
 
 SHARDED = """\

@@ -4,6 +4,7 @@ steps before the interruption.
 
 import shutil
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -11,6 +12,7 @@ from torch import nn
 
 from fedoperator.cli import main
 from fedtrain.errors import ContractError
+from fedtrain.participant import checkpointing
 from fedtrain.privacy import ledger
 from fedtrain.privacy.local_noise import LocalRound
 from tests.support.privacy.hospital import FORMS, PATIENTS, classify, records, watch_gradients
@@ -52,6 +54,31 @@ def test_an_interrupted_round_takes_the_planned_steps_in_all(hospital):
     assert [line.charged for line in hospital.ledger.lines] == [5]
     assert attempt(hospital, 2) == 2  # attempt 2 continues from the checkpoint of step 4
     assert [(line.attempt, line.charged) for line in hospital.ledger.lines] == [(1, 5), (2, 2)]
+
+
+def test_a_killed_round_pays_again_for_half_a_minute_at_most(hospital, monkeypatch):
+    steps = []
+    monkeypatch.setattr(checkpointing, "time", SimpleNamespace(monotonic=lambda: 12 * len(steps)))
+    monkeypatch.setattr(checkpointing.Checkpointer, "_saving_seconds", 0.0)
+
+    def count_step(*_):
+        steps.append(None)
+        if len(steps) == 5:
+            raise Interrupted
+
+    def train(number):
+        for rnd in hospital.enter(attempt=number):
+            sgd = torch.optim.SGD(hospital.model.parameters(), lr=0.1)
+            sgd.register_step_post_hook(count_step)
+            rnd.train_privately(
+                hospital.model, sgd, records(), loss=classify, patients=None, batch=20
+            )
+            rnd.submit(samples=PATIENTS)
+
+    with pytest.raises(Interrupted):
+        train(1)
+    train(2)
+    assert [line.charged for line in hospital.ledger.lines] == [5, 3]
 
 
 def test_a_checkpoint_after_the_last_step_is_sent_for_free(hospital):

@@ -84,12 +84,12 @@ def test_updates_need_no_flush_if_the_machine_runs_the_whole_training(tmp_path: 
 
 def test_ranks_know_how_long_they_have_to_save(tmp_path: Path) -> None:
     (command,) = a_machine(tmp_path).build_commands(of_each_role()[Role.TRAIN], "uid")
-    assert command.environment["FEDTRAIN_GRACE"] == "10"
-    trainer = {"image": "i", "command": ["c"], "terminationGracePeriodSeconds": 45}
+    assert command.environment["FEDTRAIN_GRACE"] == "100"
+    trainer = {"image": "i", "command": ["c"], "terminationGracePeriodSeconds": 145}
     (command,) = a_machine(tmp_path).build_commands(
         of_each_role(trainer=trainer)[Role.TRAIN], "uid"
     )
-    assert command.environment["FEDTRAIN_GRACE"] == "45"
+    assert command.environment["FEDTRAIN_GRACE"] == "145"
 
 
 def test_a_process_that_exits_during_the_search_is_passed_over(monkeypatch):

@@ -55,9 +55,13 @@ class PrivateName(Generic[_T]):
 
     def load(self) -> _T:
         """Import the name from its module; raises like `get`."""
+        return self.get(self.import_module())
+
+    def import_module(self) -> object:
+        """The module that has the name; raises like `get`."""
         path = f"{self.library}.{self.module}"
         try:
-            return self.get(sys.modules.get(path) or importlib.import_module(path))
+            return sys.modules.get(path) or importlib.import_module(path)
         except ModuleNotFoundError as error:
             raise self._explain_absence() from error
 
@@ -88,6 +92,9 @@ OPTIMIZER_HAS_STEPPED = PrivateName[bool]("torch", "_opt_called")
 NORM_BASE = PrivateName[Any]("torch", "_NormBase", "nn.modules.batchnorm")
 HAS_STORAGE = PrivateName[Any]("torch", "_has_storage", "_C")
 HAS_AVX512_BF16 = PrivateName[Any]("torch", "_is_avx512_bf16_supported", "cpu")
+WORKER_SIGNALS = PrivateName[Any](
+    "torch", "_set_worker_signal_handlers", "utils.data._utils.signal_handling"
+)
 
 # Pretrained models and their files
 ATTENTION = PrivateName[str]("transformers", "_attn_implementation")

@@ -9,6 +9,7 @@ command. The launcher never imports torch or numpy.
 
 import contextlib
 import functools
+import math
 import os
 import shutil
 import socket
@@ -28,6 +29,7 @@ from fedtrain.contract import (
     DATA_CLAIM_ENV,
     DATA_ENV,
     DEFAULT_MESSAGE_PATH,
+    GRACE_ENV,
     HANG_ENV,
     HUB_ENV,
     LEDGER_ENV,
@@ -41,6 +43,7 @@ from fedtrain.contract import (
     ROOT_ENV,
     SCRATCH_ENV,
     TASK_ENV,
+    UNSAVED,
     Exit,
     Message,
     ParticipantTask,
@@ -58,6 +61,7 @@ from fedtrain.supervisor.outcome import (
     Verdict,
     decide_verdict,
     had_budget,
+    is_unsaved,
     was_ready,
 )
 from fedtrain.supervisor.process import ProcessGroup
@@ -192,6 +196,8 @@ def _run(
             log(f"peers lost; waiting {LINGER_SECONDS:.0f} s so that the faulty pod fails first")
             if process.linger(LINGER_SECONDS):
                 log("the wait was interrupted by a signal")
+        if process.forwarded_signal and is_unsaved(process.prefix):
+            verdict = replace(verdict, message=replace(verdict.message, result={UNSAVED: True}))
         return replace(verdict, is_interrupted=bool(process.forwarded_signal))
 
 
@@ -210,6 +216,10 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
     environment.setdefault("NCCL_DEBUG", "WARN")  # torch's errors may lack NCCL's explanation
+    if GRACE_ENV in environment:
+        # A scheduler may signal torchrun too, which by default kills its ranks 30 s later.
+        grace = math.ceil(float(environment[GRACE_ENV]))
+        environment.setdefault("TORCH_ELASTIC_SHUTDOWN_TIMEOUT", str(grace))
     if BASE_HUB_ENV in environment:
         environment[BASE_NAME_ENV] = environment.pop(BASE_HUB_ENV)
     if environment.get(DATA_CLAIM_ENV):

@@ -299,7 +299,8 @@ class _UsualFields(Model):
         Annotated[int, Field(ge=1, le=86400, title="number of seconds")] | None
     ) = None
     """Seconds from SIGTERM to SIGKILL; 30 if left out. A script that calls rnd.resume saves its
-    state between SIGTERM and SIGKILL."""
+    state between SIGTERM and SIGKILL. Without Kubernetes, the default is 10, and stopping
+    `fedtrain run` or an agent allows at least 100."""
 
     hang_timeout: Duration | None = None
     """Longest time that a rank may take for one step (rnd.step). After that, the attempt fails with

@@ -54,6 +54,7 @@ class RoundTime:
         idle: the seconds of each stage between two rounds' steps, in their order.
         head_start: the seconds of `training` that pass during those stages.
         checkpoint, checkpoints: the seconds of one checkpoint, and their number in a round.
+        interval: the seconds of training between two checkpoints.
         needed: the shortest training in a round with which `share` reaches GOAL, if any does.
     """
 
@@ -62,6 +63,7 @@ class RoundTime:
     head_start: float
     checkpoint: float
     checkpoints: int
+    interval: float
     share: float
     needed: float | None
 
@@ -114,18 +116,21 @@ def estimate_round(
         "load": _LOADING * (whole + (0 if is_resident else site.optimizer)) / ranks,
     }
     idle, checkpoint = sum(stages.values()), time_checkpoint(spec, site, disk)
+    has_local_noise = spec.budget is not None and not spec.shares_noise
+    interval = choose_checkpoint_interval(checkpoint, has_local_noise=has_local_noise)
     # The other stages are the work of the training process itself, which cannot take steps then.
     usable = sum(exchange.values()) if spec.recipe and spec.recipe.head_start else 0.0
     head_start = _time_head_start(training, usable)
     lengths = (60.0 * minutes for minutes in range(1, _LONGEST_MINUTES + 1))
-    enough = (t for t in lengths if _compute_share(t, idle, usable, checkpoint) >= GOAL)
+    enough = (t for t in lengths if _compute_share(t, idle, usable, checkpoint, interval) >= GOAL)
     return RoundTime(
         training=training,
         idle={name: seconds for name, seconds in stages.items() if seconds},
         head_start=head_start,
         checkpoint=checkpoint,
-        checkpoints=_count_checkpoints(training - head_start, checkpoint),
-        share=_compute_share(training, idle, usable, checkpoint),
+        checkpoints=_count_checkpoints(training - head_start, checkpoint, interval),
+        interval=interval,
+        share=_compute_share(training, idle, usable, checkpoint, interval),
         needed=next(enough, None),
     )
 
@@ -215,16 +220,18 @@ def _time_saving(size: int, ranks: int, disk: float) -> float:
     return max(_SAVING * size / ranks, size / disk)
 
 
-def _count_checkpoints(training: float, checkpoint: float) -> int:
+def _count_checkpoints(training: float, checkpoint: float, interval: float) -> int:
     """None is saved after the last step."""
-    return math.ceil(training / choose_checkpoint_interval(checkpoint)) - 1 if checkpoint else 0
+    return math.ceil(training / interval) - 1 if checkpoint else 0
 
 
 def _time_head_start(training: float, usable: float) -> float:
     return min(usable, HEAD_START_SHARE * training)
 
 
-def _compute_share(training: float, idle: float, usable: float, checkpoint: float) -> float:
+def _compute_share(
+    training: float, idle: float, usable: float, checkpoint: float, interval: float
+) -> float:
     """A head start may fill the `usable` seconds of `idle`, and saves no checkpoints."""
     rest = training - _time_head_start(training, usable)
-    return training / (rest + idle + checkpoint * _count_checkpoints(rest, checkpoint))
+    return training / (rest + idle + checkpoint * _count_checkpoints(rest, checkpoint, interval))

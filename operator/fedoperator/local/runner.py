@@ -182,7 +182,7 @@ def run(options: RunOptions) -> int:
                     output.warn(warning)
                 return code
             finally:
-                executor.stop(should_kill=lambda: len(signals.received) > 1)
+                executor.stop(signals.should_kill)
                 output.close()
                 tracking.stop(should_kill=lambda: bool(signals.received))
 
@@ -296,6 +296,7 @@ class Runner:
             self._report_suspension(options.wait_for_sites, signals)
             signals.wait(self._next_timeout(plan))
         self._console.close()
+        self._executor.save_rounds(signals.should_kill)
         name = signal.Signals(signals.received[0]).name
         first = self._suspension.describe_resume()
         self._console.warn(f"stopped by {name}; {first}{', then ' * bool(first)}{RESUME_HINT}")

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -27,7 +28,7 @@ _POLL_INTERVAL = 0.02
 """Seconds between two checks whether files in the run's folder have changed."""
 _MAX_WAIT = 1.0
 """Reread the run at least this often, because coarse mtimes can hide a change."""
-_STOP_TIMEOUT = local_commands.GRACE_SECONDS + 10.0
+_STOP_TIMEOUT = local_commands.SHUTDOWN_SECONDS + 10.0
 
 
 class LocalRun(Run):
@@ -180,7 +181,7 @@ class _WorkerProcess:
             raise
 
     def stop(self) -> None:
-        """Send SIGTERM, again on Ctrl-C, and SIGKILL if the worker does not exit in time."""
+        """Send SIGTERM, SIGINT on Ctrl-C, and SIGKILL if the worker does not exit in time."""
         self.stopped = self.stopped or not self.has_exited
         self._finalize()
 
@@ -211,7 +212,7 @@ def _stop_process(
         try:
             process.wait(_STOP_TIMEOUT)
         except KeyboardInterrupt:
-            process.terminate()
+            process.send_signal(signal.SIGINT)
             process.wait(_STOP_TIMEOUT)
             raise
         except subprocess.TimeoutExpired:

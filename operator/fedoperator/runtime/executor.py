@@ -5,7 +5,7 @@ workloads are deleted on exit; the next run recreates those attempts, and reuses
 they had already published.
 """
 
-import contextlib
+import math
 import os
 import signal
 import subprocess
@@ -26,20 +26,28 @@ from fedoperator.runtime.gateway import site_offers
 from fedoperator.runtime.gateway.gateway_process import GatewayProcess
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
-from fedtrain.contract import Exit, Role
+from fedtrain.contract import TIME_IS_UP, Exit, Role, limit_saving
+
+_WATCH_INTERVAL = 0.5
 
 
 @dataclass(slots=True, kw_only=True)
 class RunningWorkload:
-    """A started workload. `exit_codes` holds (node, code) in the order of exit."""
+    """A started workload. `exit_codes` holds (node, code) in the order of exit. After SIGTERM,
+    its ranks may save until `save_by`, and whatever is left is killed at `kill_at`."""
 
     status: WorkloadStatus
     nodes: Sequence[subprocess.Popen[bytes]]
     ranks: int
-    grace: float
+    workload: Workload
     grant: gpu_sharing.Grant
     exit_codes: list[tuple[int, int]] = field(default_factory=list)
+    save_by: float | None = None
     kill_at: float | None = None
+
+    def send_signal(self, number: int) -> None:
+        for node in self.nodes:
+            node.send_signal(number)
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +171,7 @@ class Executor:
                 self._gateway.notify()
         elif not running.status.deleting:
             running.status = replace(running.status, deleting=True)
-            self._terminate(running)
+            self._terminate(running, local_commands.grace_period(running.workload))
 
     def poll(self) -> bool:
         """Reap, kill and start processes, and check on sites. Returns whether anything changed."""
@@ -224,19 +232,46 @@ class Executor:
     @property
     def next_poll_at(self) -> float | None:
         """When (monotonic) `poll` must next kill a process or restart the gateway."""
-        times = [running.kill_at for running in self._running.values()]
+        times = [running.save_by or running.kill_at for running in self._running.values()]
         times.append(self._gateway.next_poll_at if self._gateway else None)
         return min((time for time in times if time is not None), default=None)
 
+    def save_rounds(
+        self, should_kill: Callable[[], bool], watch: Callable[[], None] = lambda: None
+    ) -> None:
+        """End the local workloads after a signal, with time for a step and a checkpoint.
+
+        Meanwhile it calls `watch`, which may `delete` a workload to cut its time short.
+        """
+        self._end_workloads(local_commands.shutdown_period, should_kill, watch)
+
     def stop(self, should_kill: Callable[[], bool] = lambda: False) -> None:
         """Stop and delete all unfinished local workloads, at once if `should_kill` is true."""
+        self._end_workloads(local_commands.grace_period, should_kill, lambda: None)
+        if self._gateway is not None:
+            self._gateway.stop(should_kill)
+
+    def _end_workloads(
+        self,
+        grace: Callable[[Workload], float],
+        should_kill: Callable[[], bool],
+        watch: Callable[[], None],
+    ) -> None:
         self._queued.clear()
         if self._hub is not None:
             self._hub.close()
         for running in self._running.values():
-            self._terminate(running)
-        until = max((r.kill_at for r in self._running.values() if r.kill_at), default=0.0)
-        while self._running and time.monotonic() < until and not should_kill():
+            self._terminate(running, grace(running.workload))
+        watch_at, is_announced = time.monotonic() + _WATCH_INTERVAL, False
+        while (seconds := self._count_seconds_left()) > 0 and not should_kill():
+            if time.monotonic() >= watch_at:
+                if not is_announced and any(map(_may_save, self._running.values())):
+                    self.warn(
+                        f"waiting up to {math.ceil(seconds)} s for the training to finish its step "
+                        "and save a checkpoint; a second Ctrl-C kills it"
+                    )
+                watch()
+                watch_at, is_announced = time.monotonic() + _WATCH_INTERVAL, True
             time.sleep(0.02)
             for running in list(self._running.values()):
                 self._reap(running, keep=False)
@@ -245,18 +280,31 @@ class Executor:
             for node in running.nodes:
                 node.kill()
                 node.wait()
+            self._warn_if_unsaved(running)
             self._run_dir.remove_workload(name)
         self._running.clear()
-        if self._gateway is not None:
-            self._gateway.stop(should_kill)
+
+    def _count_seconds_left(self) -> float:
+        times = (running.kill_at for running in self._running.values() if running.kill_at)
+        return max(times, default=0.0) - time.monotonic()
+
+    def _warn_if_unsaved(self, running: RunningWorkload) -> None:
+        was_killed = running.nodes[0].returncode == -signal.SIGKILL
+        path = self.machine.message_path(running.status.name, 0)
+        if _may_save(running) and (was_killed or status_file.is_unsaved(path)):
+            self.warn(
+                f"warning: the round of {running.status.key.participant} was not saved, so it "
+                "will restart from its last checkpoint, or from its beginning"
+            )
 
     def _start(self, queued: QueuedWorkload, ranks: int, grant: gpu_sharing.Grant) -> None:
         workload, child = queued.workload, queued.status
         self._run_dir.remove_workload(child.name)
         (self._run_dir.children / child.name).mkdir(parents=True)
         nodes: list[subprocess.Popen[bytes]] = []
-        grace = local_commands.grace_period(workload)
-        running = RunningWorkload(status=child, nodes=nodes, ranks=ranks, grace=grace, grant=grant)
+        running = RunningWorkload(
+            status=child, nodes=nodes, ranks=ranks, workload=workload, grant=grant
+        )
         self._running[child.name] = running
         try:
             for node, command in enumerate(queued.machine.build_commands(workload, child.uid)):
@@ -298,18 +346,22 @@ class Executor:
             if index not in known and (code := node.poll()) is not None
         ]
         running.exit_codes.extend(new)
+        if running.save_by is not None and time.monotonic() >= running.save_by:
+            running.save_by = None
+            running.send_signal(TIME_IS_UP)
         if running.kill_at is not None and time.monotonic() >= running.kill_at:
             processes.kill(self._marker(running.status.name))
         if len(running.exit_codes) < len(running.nodes):
-            if any(code != 0 for _, code in new):
+            if running.kill_at is None and any(code != 0 for _, code in new):
                 # As in a Kubernetes Job, one failed node stops all the others.
-                self._terminate(running)
+                self._terminate(running, local_commands.grace_period(running.workload))
             return False
         failed = next(((node, code) for node, code in running.exit_codes if code != 0), None)
         if failed:
             # The ranks of a launcher that was killed would train on, and hold their GPUs.
             processes.kill(self._marker(running.status.name))
         if running.status.deleting or (failed and not keep):
+            self._warn_if_unsaved(running)
             del self._running[running.status.name]
             self._run_dir.remove_workload(running.status.name)
         elif failed:
@@ -330,15 +382,22 @@ class Executor:
         del self._running[name]
         self._finished[name] = child
 
-    def _terminate(self, running: RunningWorkload) -> None:
-        """Send SIGTERM once to a workload's processes; `poll` kills processes that do not end."""
-        if running.kill_at is not None:
+    def _terminate(self, running: RunningWorkload, grace: float) -> None:
+        """Send SIGTERM once to a workload's processes; `poll` kills those that outlast `grace`. A
+        later call can only shorten their time."""
+        now = time.monotonic()
+        if running.kill_at is None:
+            running.send_signal(signal.SIGTERM)
+        elif running.kill_at <= now + grace:
             return
-        running.kill_at = time.monotonic() + running.grace
-        for node in running.nodes:
-            if node.poll() is None:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(node.pid, signal.SIGTERM)
+        running.kill_at = now + grace
+        if grace < local_commands.shutdown_period(running.workload):  # which its launcher assumes
+            running.save_by = now + limit_saving(grace)
 
     def _marker(self, name: str = "") -> str:
         return f"{self._run_dir.children}/{name}".rstrip("/")
+
+
+def _may_save(running: RunningWorkload) -> bool:
+    """Whether the workload may have a round that somebody wants to resume."""
+    return local_commands.may_train(running.workload) and not running.status.deleting

@@ -32,6 +32,10 @@ NO_IMAGE = "none"
 GRACE_SECONDS = 10.0
 """Default time from SIGTERM to SIGKILL: enough to stop torchrun and save a small model."""
 
+SHUTDOWN_SECONDS = 100.0
+"""The least time that a script gets instead if the agent or `fedtrain run` itself is stopped. It
+fits into the two minutes of notice that the manual's Slurm job asks for."""
+
 TRIAL_SCRATCH = "scratch"
 """A trial's scratch and ledger, in the folder of its stand-in training, which is deleted."""
 
@@ -87,7 +91,7 @@ class Machine:
                 environment[contract.SITE_HUB_ENV] = "1"
             if workload.key.role is contract.Role.PREPARE:
                 environment[contract.HUB_TOKEN_ENV] = self.hub.token
-        environment[contract.GRACE_ENV] = f"{grace_period(workload):g}"
+        environment[contract.GRACE_ENV] = f"{shutdown_period(workload):g}"
         if self.runs_whole_training:
             environment[contract.FLUSH_ENV] = "0"
             environment[contract.PROGRESS_ENV] = str(self.folder.children / workload.name)
@@ -241,6 +245,19 @@ def grace_period(workload: Workload) -> float:
     """Seconds from SIGTERM to SIGKILL for the workload's processes."""
     given = workload.trainer.termination_grace_period_seconds if workload.trainer else None
     return float(given or GRACE_SECONDS)
+
+
+def may_train(workload: Workload) -> bool:
+    """Whether the workload may have a round to save. A resident script gets tasks of any role."""
+    traits = workload.key.role.traits
+    trains = traits.trains or (workload.resident and traits.runs_script)
+    return trains and workload.trial_seconds is None
+
+
+def shutdown_period(workload: Workload) -> float:
+    """Like `grace_period`, but for when the agent or `fedtrain run` itself is stopped."""
+    grace = grace_period(workload)
+    return max(grace, SHUTDOWN_SECONDS) if may_train(workload) else grace
 
 
 def inherited_env() -> dict[str, str]:

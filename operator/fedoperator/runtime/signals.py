@@ -43,6 +43,11 @@ class Signals:
             while os.read(self._pipe[0], 4096):
                 pass
 
+    def should_kill(self) -> bool:
+        """Whether Ctrl-C followed the first signal. A second SIGTERM does not count, because a
+        scheduler may signal both this process and a parent that passes signals on."""
+        return signal.SIGINT in self.received[1:]
+
     def wake(self) -> None:
         """Make `wait` return; any thread may call `wake`."""
         with contextlib.suppress(OSError, AttributeError):  # the pipe to `wait` is full or closed

@@ -12,7 +12,7 @@ from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
 from fedoperator.rounds import observed
 from fedoperator.rounds.observed import AttemptKey, Problem, WorkloadState, WorkloadStatus
 from fedoperator.runtime.run_directory import RunDir
-from fedtrain.contract import Exit, Message, Role
+from fedtrain.contract import UNSAVED, Exit, Message, Role
 
 _MESSAGE_LIMIT = 2**20
 _LOG_PATH = re.compile(r" \(logs/[^ ]+\.log\)$")
@@ -38,6 +38,12 @@ def finished_status(
     return TaskResult.from_exit_code(code, termination.reason, text, termination.result).apply_to(
         child
     )
+
+
+def is_unsaved(path: Path) -> bool:
+    """Whether a stopped script has lost work, by its first node's termination message."""
+    message = _read_termination_message(path)
+    return message is not None and UNSAVED in message.result
 
 
 def omit_log_path(message: str) -> str:

@@ -89,7 +89,9 @@ FLUSH_ENV = "FEDTRAIN_FLUSH"
 because one machine runs the whole training; otherwise it is unset."""
 
 GRACE_ENV = "FEDTRAIN_GRACE"
-"""Seconds between SIGTERM and SIGKILL, the pod's termination grace period; 30 if unset."""
+"""Seconds between SIGTERM and SIGKILL, the pod's termination grace period; 30 if unset. Without
+Kubernetes, a task has this long if its agent or `fedtrain run` stops, and may have less otherwise.
+"""
 
 TRIAL_ENV = "FEDTRAIN_TRIAL"
 """Set if the task is a trial of `fedtrain site check`, whose output never leaves the site."""

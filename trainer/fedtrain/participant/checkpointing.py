@@ -91,6 +91,8 @@ class Checkpointer:
         self._heartbeat = _get_heartbeat(self.ranks.rank)
         if trial_notes.is_trial() and self.ranks.rank == 0:
             self._timer = trial_notes.StepTimer()
+        if self.ranks.rank == 0:
+            outcome.mark_unsaved()
         task = self.task
         if task is None or task.shared_noise is not None or not _can_resume():
             return
@@ -110,7 +112,7 @@ class Checkpointer:
             raise ContractError("ResumedTwice", message)
         if every is None:
             self._adapts_interval = True
-            self._every_seconds = choose_checkpoint_interval(Checkpointer._saving_seconds)
+            self._every_seconds = self._choose_interval()
         elif isinstance(every, timedelta):
             self._every_seconds = every.total_seconds()
         else:
@@ -182,12 +184,18 @@ class Checkpointer:
         elif due:
             self._save()
 
+    def _choose_interval(self) -> float:
+        is_private = self.task is not None and self.task.budget is not None
+        return choose_checkpoint_interval(Checkpointer._saving_seconds, has_local_noise=is_private)
+
     def _is_save_step(self) -> bool:
         return self._every_steps > 0 and self._steps % self._every_steps == 0
 
     def _stop(self) -> None:
         """Save a checkpoint and end this process; the next attempt continues after this step."""
         saved = self._save()
+        if saved:
+            outcome.mark_saved()
         self.stopped = True
         next_time = "the next attempt resumes from there" if saved else "this step was not saved"
         outcome.Outcome(
@@ -227,7 +235,7 @@ class Checkpointer:
             self._beat()
         Checkpointer._saving_seconds = seconds = self._saved_at - started
         if self._adapts_interval:
-            self._every_seconds = choose_checkpoint_interval(seconds)
+            self._every_seconds = self._choose_interval()
         self.ranks.log(f"step {self._steps} was saved in {seconds:.1f} s")
         if self.ranks.rank == 0:
             for folder in self._list_checkpoints():

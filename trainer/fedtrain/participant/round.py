@@ -298,7 +298,8 @@ class Round:
 
         Args:
             every: How often `step` saves a checkpoint, as a number of steps or a `timedelta`. By
-                default that is every ten minutes, or 50 times as long as the last one took.
+                default that is every ten minutes (30 seconds with local noise), or 50 times as
+                long as the last one took.
             **parts: What to save besides the model: optimizers, and any other object with
                 `state_dict()` and `load_state_dict()`.
 

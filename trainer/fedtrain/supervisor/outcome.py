@@ -35,6 +35,7 @@ TERMINATED = "Terminated"
 _PUBLISHED = "-published"
 _BUDGET = "-budget"
 _READY = "-ready"
+_UNSAVED = "-unsaved"
 
 _WATCHDOG = r"[Ww]atchdog caught collective operation timeout|Aborting process on rank \d+"
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
@@ -91,6 +92,18 @@ def mark_published() -> None:
     The aggregator may delete the published receipt before the script ends.
     """
     _mark(_PUBLISHED)
+    mark_saved()
+
+
+def mark_unsaved() -> None:
+    """Tell `fedtrain.launch` that a round has begun, so that a stop could lose work."""
+    _mark(_UNSAVED)
+
+
+def mark_saved() -> None:
+    """Take back `mark_unsaved`, because all of the round is in a checkpoint or a result."""
+    if (prefix := os.environ.get(OUTCOME_ENV)) is not None:
+        Path(f"{prefix}{_UNSAVED}").unlink(missing_ok=True)
 
 
 def mark_budget() -> None:
@@ -116,6 +129,10 @@ def was_published(prefix: Path) -> bool:
 
 def was_ready(prefix: Path | None) -> bool:
     return prefix is not None and Path(f"{prefix}{_READY}").exists()
+
+
+def is_unsaved(prefix: Path | None) -> bool:
+    return prefix is not None and Path(f"{prefix}{_UNSAVED}").exists()
 
 
 def had_budget(prefix: Path | None) -> bool:

@@ -11,20 +11,18 @@ import shutil
 import signal
 import tempfile
 import threading
+import time
 from pathlib import Path
 from types import FrameType
 from typing import Any, Self
 
-from fedtrain.contract import GRACE_ENV, OUTCOME_ENV
+from fedtrain.contract import GRACE_ENV, OUTCOME_ENV, TIME_IS_UP, limit_saving
 from fedtrain.supervisor.heartbeat import Beat, read_beats
 from fedtrain.supervisor.outcome import Outcome, read_outcomes, was_published
 
 TAIL_BYTES = 16 * 1024
 GRACE_SECONDS = 30.0
 """Default grace period of Kubernetes and torchrun, in seconds."""
-
-KILL_MARGIN_SECONDS = 3.0
-"""Seconds before the end of the grace period at which torchrun gets SIGTERM and ends all ranks."""
 
 _PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
@@ -46,6 +44,7 @@ class ProcessGroup:
         self._folder: Path | None = None
         self._signaled = threading.Event()
         self._grace_timer: threading.Timer | None = None
+        self._has_given_up = False
         self._previous: dict[signal.Signals, Any] = {}
 
     def __enter__(self) -> Self:
@@ -54,6 +53,7 @@ class ProcessGroup:
             self._environment[OUTCOME_ENV] = str(self._folder / "outcome")
         for number in (signal.SIGTERM, signal.SIGINT):
             self._previous[number] = signal.signal(number, self._handle_signal)
+        self._previous[TIME_IS_UP] = signal.signal(TIME_IS_UP, lambda *_: self._give_up_saving())
         with contextlib.suppress(OSError, AttributeError):
             # PID 1 inherits orphaned processes anyway; any other process must become a subreaper.
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
@@ -100,8 +100,11 @@ class ProcessGroup:
         while True:
             pid, status = os.waitpid(-1, 0)
             if pid == self._pid:
-                self._pid = 0
-                return os.waitstatus_to_exitcode(status)
+                break
+        self._pid, code = 0, os.waitstatus_to_exitcode(status)
+        if signal.SIGTERM in (self.forwarded_signal, -code) and self._ask_ranks_to_save():
+            self._wait_for_saving_ranks()
+        return code
 
     @property
     def prefix(self) -> Path | None:
@@ -134,6 +137,8 @@ class ProcessGroup:
         return self._signaled.wait(seconds)
 
     def _handle_signal(self, number: int, frame: FrameType | None) -> None:
+        if number == self.forwarded_signal == signal.SIGTERM:
+            return  # a scheduler has signaled every process, and our parent has passed it on
         self.forwarded_signal = number
         self._signaled.set()
         self._forward_signal()
@@ -141,25 +146,43 @@ class ProcessGroup:
     def _forward_signal(self) -> None:
         if not self._pid or not self.forwarded_signal:
             return
-        saving = [beat.pid for beat in self._read_beats() if beat.saves]
-        again = self._grace_timer is not None
-        if self.forwarded_signal != signal.SIGTERM or not saving or again:
+        if self.forwarded_signal != signal.SIGTERM or not self._ask_ranks_to_save():
             self._signal(self.forwarded_signal, [])
+
+    def _ask_ranks_to_save(self) -> bool:
+        """Signal the ranks that save on SIGTERM, once, and return whether there were any."""
+        if self._grace_timer is None and (saving := self._list_saving_ranks()):
+            grace = float(self._environment.get(GRACE_ENV, GRACE_SECONDS))
+            self._grace_timer = threading.Timer(limit_saving(grace), self._give_up_saving)
+            self._grace_timer.daemon = True
+            self._grace_timer.start()
+            for pid in saving:
+                _send(pid, signal.SIGTERM)
+        return self._grace_timer is not None
+
+    def _list_saving_ranks(self) -> list[int]:
+        return [beat.pid for beat in self._read_beats() if beat.saves and _send(beat.pid, 0)]
+
+    def _wait_for_saving_ranks(self) -> None:
+        """Wait for ranks that outlive the command, as when SIGTERM has killed their shell."""
+        while self._list_saving_ranks() and not self._has_given_up:
+            time.sleep(0.02)
+            with contextlib.suppress(ChildProcessError):  # macOS gives orphans to another process
+                os.waitpid(-1, os.WNOHANG)
+
+    def _give_up_saving(self) -> None:
+        """Kill the ranks that have not saved in time, and terminate the rest of the command."""
+        if self._grace_timer is None or self._has_given_up:
             return
-        for pid in saving:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGTERM)
-        grace = float(self._environment.get(GRACE_ENV, GRACE_SECONDS))
-        last = max(grace - KILL_MARGIN_SECONDS, grace / 2)
-        self._grace_timer = threading.Timer(last, self._signal, (signal.SIGTERM, []))
-        self._grace_timer.daemon = True
-        self._grace_timer.start()
+        for pid in self._list_saving_ranks():
+            _send(pid, signal.SIGKILL)
+        self._signal(signal.SIGTERM, [])
+        self._has_given_up = True
 
     def _signal(self, number: int, ranks: list[int]) -> None:
         """Signal the command's process group, and `ranks`, which torchrun puts in other groups."""
         for pid in ranks:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, number)
+            _send(pid, number)
         if self._pid:
             # macOS denies the permission if the group has only processes that have exited.
             with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -173,6 +196,15 @@ class ProcessGroup:
                 del self._tail[:-TAIL_BYTES]
                 while chunk:
                     chunk = chunk[os.write(2, chunk) :]
+
+
+def _send(pid: int, number: int) -> bool:
+    """Signal a process, and return whether it exists."""
+    try:
+        os.kill(pid, number)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 def _kill_descendants() -> None:

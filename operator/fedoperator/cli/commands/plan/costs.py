@@ -18,7 +18,6 @@ from fedoperator.forecast import round_time
 from fedoperator.forecast.round_time import RoundTime
 from fedoperator.forecast.round_work import Work, count_trained_tokens
 from fedoperator.forecast.site_costs import SiteCosts
-from fedtrain.contract import choose_checkpoint_interval
 
 _INDENT = " " * 12
 _DEFAULT_GRACE_SECONDS = 30  # Kubernetes' own
@@ -106,7 +105,7 @@ def format_round(time: RoundTime, *, lacks_line: bool) -> Iterator[str]:
         yield f"{_INDENT}  less the head start, between encode and load: {overlap}"
     if time.checkpoint:
         count = pluralize(time.checkpoints, "checkpoint")
-        every = format_seconds(choose_checkpoint_interval(time.checkpoint))
+        every = format_seconds(time.interval)
         yield f"{_INDENT}  {count}: {format_seconds(saving)} (one every {every}, and on preemption)"
     if time.needed is None:
         yield f"{_INDENT}no round of up to a day reaches {round_time.GOAL:.0%}"

@@ -250,6 +250,8 @@ class ResidentRunner(Runner):
         """Tell all scripts that there are no more tasks, because the agent is stopping."""
         if self._hub is not None:
             self._hub.close()
+        self._hub = None
+        self._queued.clear()
         for script in self._scripts.values():
             if script.is_busy:
                 self._note_beginning(script)
