@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands, processes
 from fedoperator.sites.records.results import final_models, lines
+from tests.support.docs import DOCS, blocks
 from tests.support.hf_mirror import OLD, Mirror
 from tests.support.sites.agent import SCRIPT
 from tests.support.tiers import for_release
@@ -40,6 +42,27 @@ for rnd in fedtrain.rounds(model, files=files):
             tensor.data += 0.5
     rnd.submit(samples=10)
 """
+
+APPTAINER = """
+import argparse, os
+from fedoperator.cli import main
+from fedoperator.sites.agent.results import ending
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--containall", action="store_true")
+for flag in ("--workdir", "--bind", "--env"):
+    parser.add_argument(flag, action="append", default=[])
+parser.add_argument("action", choices=["exec"])
+parser.add_argument("image")
+parser.add_argument("program", choices=["fedtrain"])
+parser.add_argument("words", nargs=argparse.REMAINDER)
+options = parser.parse_args()
+os.environ.update(one.split("=", 1) for one in options.env)
+ending.PATIENCE = float(os.environ["PATIENCE"])
+raise SystemExit(main.main([*options.words, *os.environ["MEMBERSHIP"].split()]))
+"""
+"""Stands in for Apptainer, whose image is too large for a test. It runs the command on the host,
+and adds the options that take the place of joining and consenting."""
 
 
 class Hospital:
@@ -71,6 +94,37 @@ class Hospital:
             )
         try:
             yield
+        finally:
+            process.kill()
+            process.wait()
+            processes.kill(str(self.out / "children"))
+            print(self.said)
+
+    @contextlib.contextmanager
+    def running_slurm_job(self, patience: float) -> Iterator[subprocess.Popen[bytes]]:
+        """Run the manual's batch script with the variable that Slurm would set."""
+        ((_, script),) = blocks(DOCS / "how-to" / "site-container.md", "sh")
+        program = self.home / "apptainer"
+        program.write_text(f'#!/bin/sh\nexec "{sys.executable}" "$0.py" "$@"\n')
+        program.with_suffix(".py").write_text(APPTAINER)
+        program.chmod(0o755)
+        site = f"--name=north --scripts={self.home} --out={self.out} --yes"
+        environment = {
+            "PATH": f"{self.home}:{os.environ['PATH']}",
+            "SLURM_CPUS_PER_TASK": "".join(re.findall(r"--cpus-per-task=(\d+)", script)),
+            "MEMBERSHIP": f"http://127.0.0.1:{self.port} {site}",
+            "PATIENCE": str(patience),
+        }
+        with (self.home / "said").open("w") as output:
+            process = subprocess.Popen(
+                ["sh", "-c", script],
+                env={**os.environ, **OFFLINE, **environment},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
+        try:
+            yield process
         finally:
             process.kill()
             process.wait()
@@ -109,6 +163,33 @@ def hospital(tmp_path: Path) -> Iterator[Hospital]:
     made = Hospital(tmp_path)
     with made.running():
         yield made
+
+
+def test_the_manuals_slurm_job_ends_with_the_training(tmp_path: Path, capfd) -> None:
+    hospital = Hospital(tmp_path)
+    script = SCRIPT.replace("+= 1", '+= int(os.environ["OMP_NUM_THREADS"])')
+    with hospital.running_slurm_job(patience=600) as job:
+        assert hospital.train(script, {"rounds": 1}) == 0
+        assert job.wait(30) == 0
+    coordinator = "".join(capfd.readouterr())
+    assert "the final model has reached north" in coordinator
+    assert "no confirmation" not in coordinator
+    assert "NVIDIA GPU" in hospital.said
+    (result,) = final_models.list_results(hospital.out)
+    assert load_file(result / "model.safetensors")["w"][0] == 4, "a thread for each of its cores"
+
+    with hospital.running_slurm_job(patience=0.5) as queued:  # the coordinator is gone by now
+        assert queued.wait(60) == 0
+
+
+@for_release
+def test_the_manuals_slurm_job_fails_with_the_training(tmp_path: Path, capfd) -> None:
+    hospital = Hospital(tmp_path)
+    with hospital.running_slurm_job(patience=600) as job:
+        assert hospital.train(SCRIPT.replace("rnd.submit", "dict"), {"rounds": 1}) != 0
+        assert job.wait(30) == 1
+    assert "no confirmation" not in "".join(capfd.readouterr())
+    assert "digits has failed" in hospital.said.splitlines()[-1]
 
 
 @for_release

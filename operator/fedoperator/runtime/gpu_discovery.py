@@ -25,7 +25,7 @@ def find_gpus() -> tuple[str, ...]:
     """The GPUs in CUDA_VISIBLE_DEVICES if it is set, and otherwise those of NVIDIA's driver."""
     if VISIBLE_ENV in os.environ:
         return parse_visible(os.environ[VISIBLE_ENV])
-    return tuple(str(index) for index in range(_count_devices()))
+    return tuple(str(index) for index in range(count_devices()))
 
 
 def parse_visible(text: str) -> tuple[str, ...]:
@@ -35,8 +35,8 @@ def parse_visible(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(itertools.takewhile(_DEVICE.fullmatch, entries)))
 
 
-def _count_devices() -> int:
-    """The driver's count, or 0 if the driver is missing or broken."""
+def count_devices() -> int:
+    """How many GPUs the driver shows a new process, or 0 if it is missing or broken."""
     try:
         ctypes.CDLL(_DRIVER)
         # `cuInit` starts threads and holds the devices open, so it gets a process of its own.

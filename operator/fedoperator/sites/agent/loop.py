@@ -6,7 +6,7 @@ client's threads. All state is in files or Kubernetes objects, so a restarted ag
 
 import functools
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import NoReturn
 
@@ -17,6 +17,7 @@ from fedoperator.protocol.joining import ProposedRoster
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem, WorkloadState
+from fedoperator.runtime import gpu_discovery
 from fedoperator.runtime.signals import Signals
 from fedoperator.sites.agent import (
     actions,
@@ -31,8 +32,9 @@ from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.model_actions import ModelActions
 from fedoperator.sites.agent.model_plan import plan_model
 from fedoperator.sites.agent.request_errors import GATEWAY, REPORTS, track_request
+from fedoperator.sites.agent.results.ending import Ending
 from fedoperator.sites.agent.state import Agent
-from fedoperator.sites.agent.status_lines import format_status
+from fedoperator.sites.agent.status_lines import format_devices, format_status
 from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.records import probe_notes
@@ -41,16 +43,18 @@ from fedoperator.sites.records.consent.shown_request import OTHER_FOLDER_WARNING
 from fedoperator.sites.records.restores import Loss
 
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
+_GPU_INTERVAL = 300.0  # between counts of the GPUs
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER = "cluster", "second agent", "notices", "ledger"
-_ROSTER = "roster"
+_ROSTER, _GPUS = "roster", "GPUs"
 _TOPICS = {GATEWAY, REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER, live_progress.TOPIC}
 """The terminal's topics, besides offer ids."""
 
 
-def run(agent: Agent, signals: Signals) -> None:
-    """Poll until a signal arrives. Raises UsageError if the site has another agent."""
-    while not signals.received:
+def run(agent: Agent, signals: Signals, is_done: Callable[[], bool] = lambda: False) -> None:
+    """Poll until a signal arrives or `is_done`, which is called between polls, says so.
+    Raises UsageError if the site has another agent."""
+    while not (is_done() or signals.received):
         signals.wait(_BUSY_POLL_INTERVAL if poll(agent) else actions.POLL_INTERVAL)
     agent.recorder.record_decisions()  # the goodbye carries the token of a last withdrawal
 
@@ -66,6 +70,7 @@ def poll(agent: Agent) -> bool:
         changed |= agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
         agent.terminal.set_status(_LEDGER, escape.line(agent.copies.poll(agent.runner.statuses())))
         _sweep(agent)
+        _recount_gpus(agent)
         if agent.duplicate_error:
             _exit_as_duplicate(agent)
         changed |= _advance_trials(agent)
@@ -81,6 +86,27 @@ def poll(agent: Agent) -> bool:
         return False
     agent.terminal.set_status(_CLUSTER, "")
     return changed
+
+
+def watch_consents(agent: Agent) -> None:
+    """Act on a withdrawal while the stopping agent waits for checkpoints, and sends nothing."""
+    _stop_tasks_without_consent(agent)
+    agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
+    agent.recorder.record_decisions()
+
+
+def follow_ending(agent: Agent, ending: Ending) -> bool:
+    """Record how the listed trainings stand, and return whether nothing is left to wait for."""
+    is_busy = agent.results.is_fetching or agent.checks.is_running
+    if agent.has_all_notices:
+        ending.record(agent.results.list_outcomes())
+    elif agent.tasks is not None:
+        is_busy = True  # the gateway answers, but any training may be under way
+    for name, workload in agent.runner.statuses().items():
+        is_busy |= not (workload.finished and agent.copies.is_settled(name))
+    for offer in agent.list_open_offers():  # a task can arrive before the notice of its training
+        is_busy |= offer.task.uid not in (agent.trainings or ())
+    return ending.is_due(time.monotonic(), is_busy=is_busy, is_confirmed=agent.results.has_reported)
 
 
 def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
@@ -133,6 +159,20 @@ def _sweep(agent: Agent) -> None:
         retention.sweep(agent.folder, agent.runner, offers + agent.checks.offers)
         probe_notes.retain(agent.folder.root, offers)
         agent.swept_at = time.monotonic()
+
+
+def _recount_gpus(agent: Agent) -> None:
+    """Tell the owner if the GPUs have changed, because a running container can lose them."""
+
+    def on_counted(count: int) -> None:
+        if count != agent.gpus:
+            agent.log(f"warning: the GPUs have changed; {format_devices(count)}")
+        agent.gpus = count
+
+    if agent.gpus is not None and agent.requests.can_start(_GPUS):
+        counting = agent.client.run_in_thread(gpu_discovery.count_devices)
+        track_request(agent, _GPUS, counting, on_counted)
+        agent.requests.delay(_GPUS, _GPU_INTERVAL)
 
 
 def _exit_as_duplicate(agent: Agent) -> NoReturn:
@@ -221,6 +261,7 @@ def _handle_offers(agent: Agent, listing: Listing) -> None:
     agent.cursor, agent.tasks, agent.resident = listing.cursor, listing.tasks, listing.resident
     agent.takes_progress = listing.takes_progress
     agent.trainings, invalid = listing.trainings, listing.rejected
+    agent.has_all_notices = listing.trainings is not None and not invalid
     agent.terminal.set_status(_NOTICES, f"rejected a notice: {invalid[0]}" if invalid else "")
     agent.terminal.set_status(GATEWAY, f"connected to the gateway as {agent.client.site}")
     if second_agent := listing.second_agent:

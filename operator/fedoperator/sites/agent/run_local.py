@@ -1,4 +1,4 @@
-"""Prepares the folder of `fedtrain site run`, and runs the agent until a signal asks it to stop."""
+"""Prepares the folder of `fedtrain site run`, and runs the agent until it is stopped or done."""
 
 import contextlib
 import signal
@@ -20,11 +20,13 @@ from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.key_rotation import KeyRotation
 from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.results.ending import Ending
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.agent.runner.workloads import IDENTITY_SECRET
 from fedoperator.sites.agent.state import Agent
+from fedoperator.sites.agent.status_lines import format_devices
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.records import account, join_options, storage
@@ -45,6 +47,7 @@ class SiteOptions:
         identity: The folder with the site's signing key and the roster, if it signs its updates.
         resident: How long a script may stay running without a task, such as 10m; by default, each
             task gets new processes.
+        exit_when_done: Whether to exit once the site's trainings have ended.
     """
 
     url: str | None
@@ -58,10 +61,11 @@ class SiteOptions:
     resident: str | None = None
     invitation: Invitation | None = None
     ui: bool = False
+    exit_when_done: bool = False
 
 
 def run(options: SiteOptions) -> int:
-    """Run the site's tasks until a signal arrives, and return the exit code. Raises UsageError."""
+    """Run the site's tasks, and return the exit code. Raises UsageError."""
     folder = RunDir(options.out.resolve())
     with contextlib.suppress(OSError):  # `lock` reports a folder that cannot be created
         # Logs quote data, so only this user may read a new folder.
@@ -89,6 +93,9 @@ def run(options: SiteOptions) -> int:
             use_key=client.use_key,
             format_hint=lambda key: _format_hint(name, key),
         )
+        # CUDA_VISIBLE_DEVICES may name GPUs that a container was not given, so ask the driver.
+        gpus = gpu_discovery.count_devices()
+        terminal.log(format_devices(gpus))
         if known is None:
             key_file.write(folder.root / "key", key)
             rotation.last_message = _format_hint(name, key)
@@ -131,9 +138,16 @@ def run(options: SiteOptions) -> int:
                 requests=PendingRequests(signals.wake),
                 on_key_refused=rotation.handle_refusal,
                 is_local=True,
+                gpus=gpus or None,
             )
+            ending = Ending(folder.root, agent.log)
+
+            def is_done() -> bool:
+                # Even without the flag, the next agent must know of a training that has begun.
+                return loop.follow_ending(agent, ending) and options.exit_when_done
+
             try:
-                loop.run(agent, signals)
+                loop.run(agent, signals, is_done)
             except UsageError as error:  # the command prints it
                 terminal.record(str(error))
                 raise
@@ -146,7 +160,15 @@ def run(options: SiteOptions) -> int:
                 client.stop()
                 client.say_goodbye()
                 runner.close()
-                executor.stop(should_kill=lambda: len(signals.received) > 1)
+                try:
+                    if signals.received:
+                        watch = partial(loop.watch_consents, agent)
+                        executor.save_rounds(signals.should_kill, watch)
+                finally:
+                    executor.stop(signals.should_kill)
+            if not signals.received:
+                agent.log(ending.describe())
+                return 0 if ending.has_succeeded else 1
             cause = signal.Signals(signals.received[0]).name
             terminal.log(f"stopped by {cause}; run the same command again to resume")
             return 128 + signals.received[0]

@@ -88,11 +88,13 @@ class Agent:
     Args:
         on_key_refused: Called if the gateway rejects the key; returns a message to print, if any.
         is_local: Whether the agent runs without Kubernetes.
+        gpus: How many GPUs this machine had at the last count, if it had any at the start.
         cursor: Identifies the last list of offers, so that the gateway can wait for a change.
         tasks: That list. Until it arrives, the agent only stops tasks that have lost their consent.
         early: The requests of the participants that have no task, by offer id.
         probes: The tasks that the site may run to answer them, by their own ids.
         trainings: The gateway's notices by training uid; None if it sends none, as older ones do.
+        has_all_notices: Whether the last list had notices, and none of them was rejected.
         rosters: The unchecked rosters that the gateway has sent, by training uid.
         records: By offer id, like `tasks` and `early`.
         duplicate_error: The gateway's message that the site has another agent, if it does.
@@ -113,11 +115,13 @@ class Agent:
     requests: PendingRequests
     on_key_refused: Callable[[], str] = str
     is_local: bool = False
+    gpus: int | None = None
     cursor: str = ""
     tasks: dict[str, OfferedTask] | None = None
     early: dict[str, OfferedTask] = field(default_factory=dict)
     probes: dict[str, OfferedTask] = field(default_factory=dict)
     trainings: Mapping[str, TrainingNotice] | None = None
+    has_all_notices: bool = False
     rosters: dict[str, str] = field(default_factory=dict)
     records: dict[str, TaskRecord] = field(default_factory=lambda: defaultdict(TaskRecord))
     duplicate_error: str = ""

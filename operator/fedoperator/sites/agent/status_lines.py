@@ -1,6 +1,6 @@
 """The status lines that the agent prints about each task."""
 
-from fedoperator.common.formatting import format_bytes
+from fedoperator.common.formatting import format_bytes, pluralize
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED, reason_at_site
 from fedoperator.rounds.observed import WorkloadState
@@ -25,6 +25,12 @@ _START_REASONS = (SITE_DISK_FAILED, "LedgerDamaged", "Queued", ALREADY_SENT.reas
 
 _MAX_LINES = 5
 """Lines of blockers that are joined in one line; `fedtrain consent` shows them all."""
+
+
+def format_devices(gpus: int) -> str:
+    if gpus:
+        return f"found {pluralize(gpus, 'NVIDIA GPU')} for this site's tasks"
+    return "found no NVIDIA GPU, so tasks run on the CPU unless torch finds another kind"
 
 
 def format_title(offer: Offer) -> str:

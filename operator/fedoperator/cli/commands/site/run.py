@@ -29,7 +29,11 @@ consents/, results/ (final models), audit/ (for `fedtrain site log`), agent.log,
 output), privacy-ledgers/ (back it up), opened/ (a key holder's record; keep it), scratch/, base/
 (cached base models) and exchange/ (models and updates)."""
 
-EXIT_CODES = {1: "refused", 130: "stopped by Ctrl-C"}
+EXIT_CODES = {
+    0: "with --exit-when-done, all trainings have succeeded",
+    1: "refused; with --exit-when-done, also a failed or removed training, or a missing model",
+    130: "stopped by Ctrl-C",
+}
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -98,6 +102,12 @@ def add_parser(commands: parsing.Commands) -> None:
         help="approve every request without prompting; a privacy limit still applies, "
         "and no roster is accepted",
     )
+    run.add_argument(
+        "--exit-when-done",
+        action="store_true",
+        help="exit once all of this site's trainings have ended and their final models are "
+        "stored, as a batch job should (default: wait for the next training)",
+    )
     run.set_defaults(act=_run, fail=run.error)
 
 
@@ -131,6 +141,7 @@ def _run(options: argparse.Namespace) -> int:
             resident=options.resident,
             invitation=invitation,
             ui=options.ui,
+            exit_when_done=options.exit_when_done,
         )
     )
 

@@ -48,6 +48,10 @@ class Checks:
         """The tasks of all trials. They are not the coordinator's, and are never uploaded."""
         return [offer for trial in self._running.values() for offer in trial.offers]
 
+    @property
+    def is_running(self) -> bool:
+        return bool(self._running)
+
     def owns(self, offer_id: str) -> bool:
         return any(offer.id == offer_id for offer in self.offers)
 

@@ -15,7 +15,13 @@ from pathlib import Path
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.common import backoff, escape
 from fedoperator.common.formatting import format_bytes
-from fedoperator.protocol.notices import IDLE_PHASES, ResultReport, TrainingNotice, TrainingResult
+from fedoperator.protocol.notices import (
+    IDLE_PHASES,
+    MODEL_MISSING,
+    ResultReport,
+    TrainingNotice,
+    TrainingResult,
+)
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.ledger.task_records import TaskRecord
@@ -23,6 +29,7 @@ from fedoperator.sites.agent.models import download
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.results.download import ResultDownload
+from fedoperator.sites.agent.results.ending import Outcome
 from fedoperator.sites.agent.status_lines import format_transfer
 from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError, GatewayRejected, RequestCancelled
@@ -56,6 +63,14 @@ class _Delivery:
     failure: str | None = None
     failures: int = 0
     lines: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def is_advancing(self) -> bool:
+        """Whether the model is being downloaded or converted, and that is not failing."""
+        if self.client is None or self.failure is not None:
+            return False
+        status = self.client.meter.read()
+        return status is None or status.problem is None
 
     def cancel(self) -> None:
         if self.client is not None:
@@ -95,6 +110,8 @@ class ResultKeeper:
         if tuned is not None and (before is None or before.adapted != tuned):
             where = figures.locate_adapted(self.folder, name, tuned)
             self._say(f"{entry.name}: {name} has saved its fine-tuned model in {where}")
+        for line in figures.describe_new_check(entry, new, offer.task):
+            self._say(line)
 
     def record_note(self, task: TaskRecord, line: str) -> None:
         """Keep the metrics that a task with a budget has left, until `record_task` reads them."""
@@ -127,6 +144,34 @@ class ResultKeeper:
             self._history.prune(notices)
             download.remove_abandoned(self.folder.root / final_models.FOLDER, self._deliveries)
             self._swept_at = time.monotonic()
+
+    @property
+    def is_fetching(self) -> bool:
+        return any(delivery.is_advancing for delivery in self._deliveries.values())
+
+    @property
+    def has_reported(self) -> bool:
+        """Whether the gateway lists a training, and knows what became of each final model."""
+        reports = [delivery.reported for delivery in self._deliveries.values()]
+        return bool(self._notices) and None not in reports
+
+    def list_outcomes(self) -> dict[str, Outcome]:
+        """What has become of the trainings of the last `poll`, by name."""
+        # Of two trainings with one name, an unfinished one comes last, and so it counts.
+        notices = sorted(self._notices.values(), key=lambda notice: not notice.is_finished)
+        return {notice.name: self._find_outcome(notice) for notice in notices}
+
+    def _find_outcome(self, notice: TrainingNotice) -> Outcome:
+        if not notice.is_finished:
+            return Outcome.UNDER_WAY
+        if notice.phase == "Failed":
+            return Outcome.FAILED
+        stored = self._history.entries[notice.uid].stored
+        if notice.result is None:
+            is_missing = notice.withheld == MODEL_MISSING and stored is None
+        else:
+            is_missing = stored != notice.result.digest
+        return Outcome.MODEL_MISSING if is_missing else Outcome.SUCCEEDED
 
     def explain_absence(self, fault: str) -> str:
         """What to print instead of `fault`, which says that the gateway does not respond."""
