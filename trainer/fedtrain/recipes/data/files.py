@@ -1,7 +1,8 @@
 """Finds the files that patterns name."""
 
+import fnmatch
 import os
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
 from fedtrain.errors import DataError
@@ -10,6 +11,8 @@ from fedtrain.recipes.data.formats import Layout, check_format, is_brat
 from fedtrain.recipes.data.record_types import Location, unreadable_error
 
 IGNORED_NAMES = {"thumbs.db", "desktop.ini", "_success", "__macosx", "lost+found"}
+_CLOSED_NAMES = {"system volume information", "$recycle.bin", "#recycle", "#snapshot"}
+"""Folders that Windows and file servers put on a volume, and usually close to its users."""
 
 
 def find_files(
@@ -19,12 +22,16 @@ def find_files(
     layouts: Collection[Layout],
     *,
     skips_images: bool = False,
+    warn: Callable[[str], None] | None = None,
 ) -> list[str]:
     """Return the sorted names, relative to `folder`, of the files that `patterns` match.
 
     A folder stands for all files below it. `field` names the patterns in errors, and a file
     must have one of `layouts`. With `skips_images`, the media that lie among the records' files
     are not returned.
+
+    A folder or link that cannot be read, and may hide a match, raises DataError (DataUnreadable).
+    If `warn` is given, it gets the message instead.
     """
     names: set[str] = set()
     for pattern in patterns:
@@ -34,6 +41,14 @@ def find_files(
                 "NoDataFiles",
                 f"{field}: {pattern} is not a pattern within the data folder, such as **/*.csv",
             )
+        for path, cause in dict(_find_obstacles(folder, pure.parts)).items():
+            if skips_images and path.suffix.lower() in images.MEDIA:
+                continue  # it only concerns the records that name it
+            place = Location(str(folder if path == folder else path.relative_to(folder)))
+            error = unreadable_error(place, f"{cause}, or narrow {field}")
+            if warn is None:
+                raise error
+            warn(str(error))
         matched = folder.glob(pattern) if pure.parts else [folder]
         found = {
             path.relative_to(folder).as_posix()
@@ -61,6 +76,50 @@ def find_files(
 def is_ignored(name: str) -> bool:
     """Tell hidden files, Office's lock files and what systems leave in folders from data."""
     return name.startswith((".", "~$")) or name.lower() in IGNORED_NAMES
+
+
+def _find_obstacles(path: Path, parts: Sequence[str]) -> Iterator[tuple[Path, str]]:
+    """The places that `path.glob` would skip silently, each with its cause and a remedy."""
+    try:
+        path.stat()
+    except OSError as error:
+        if os.path.islink(path):
+            yield path, f"is a link whose target cannot be read ({error.strerror}); mount that"
+        elif not isinstance(error, FileNotFoundError):
+            yield path, _describe_closed(error)
+        return
+    if not parts or not path.is_dir():
+        return
+    try:
+        children = _list_matches(path, parts[0])
+    except OSError as error:
+        if path.name.lower() not in _CLOSED_NAMES:
+            yield path, _describe_closed(error)
+        return
+    rest = parts[1:]
+    if parts[0] == "**":  # it matches no folder as well as several
+        yield from _find_obstacles(path, rest)
+        rest = parts
+    for child in children:
+        yield from _find_obstacles(path / child, rest)
+
+
+def _list_matches(folder: Path, part: str) -> list[str]:
+    """The names in `folder` that one part of a pattern may stand for. Raises OSError."""
+    os.stat(f"{folder}/.")  # a folder may let us list its entries, but not reach them
+    if not any(character in part for character in "*?["):
+        return [part]
+    with os.scandir(folder) as entries:
+        if part == "**":
+            names = [entry.name for entry in entries if entry.is_dir(follow_symlinks=False)]
+        else:
+            names = [entry.name for entry in entries if fnmatch.fnmatchcase(entry.name, part)]
+    return sorted(name for name in names if not is_ignored(name))
+
+
+def _describe_closed(error: OSError) -> str:
+    remedy = "give this user access (in a container, a group needs --group-add)"
+    return f"cannot be read ({error.strerror}); {remedy}"
 
 
 def _walk(path: Path) -> Iterator[Path]:

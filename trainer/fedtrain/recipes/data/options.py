@@ -29,6 +29,7 @@ class DataOptions:
             person, and is skipped whatever is wrong with it.
         for_owner: Whether only the owner of the data sees the log, which may then quote the files.
         encoding: The encoding of the text files, or None to recognize it.
+        skips_unreadable: Whether a closed folder or a dangling link only causes a warning.
     """
 
     files: tuple[str, ...]
@@ -42,6 +43,7 @@ class DataOptions:
     private: bool = False
     for_owner: bool = False
     encoding: str | None = None
+    skips_unreadable: bool = False
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():

@@ -25,6 +25,7 @@ from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
 from fedtrain.recipes.data.pieces import PIECE_BYTES, Corpus, Group, group_files
 from fedtrain.recipes.data.record_types import Location, unreadable_error
+from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.data.tally import Log, Report, Tally
 from fedtrain.recipes.data.tokenizing import FILES, HOLD_OUT, TEST_FILES, TokenizePass
 from fedtrain.supervisor.progress import tracker
@@ -117,8 +118,17 @@ def _prepare(
         encoder.rehearse()
     tokenizing = TokenizePass(folder, options, encoder)
     reads_images = bool(encoder.reader.image_roles)
+    lines, quotes = list[str](), list[str]()
+
+    def warn(text: str) -> None:
+        lines.append(mark_warning(f"leaving out {text}"))
+
     find = functools.partial(
-        find_files, folder, layouts=encoder.reader.layouts, skips_images=reads_images
+        find_files,
+        folder,
+        layouts=encoder.reader.layouts,
+        skips_images=reads_images,
+        warn=warn if options.skips_unreadable else None,
     )
     with _reading(folder):
         test_files = find(options.test_files, TEST_FILES)
@@ -128,7 +138,6 @@ def _prepare(
     if options.files and not files:
         raise DataError("NoDataFiles", f"{FILES}: all of its files are in testFiles too")
     settings = blake3(tokenizing.describe().encode()).hexdigest()
-    lines, quotes = list[str](), list[str]()
 
     def load(source: str, names: Sequence[str], stack: contextlib.ExitStack) -> tuple[Split, Split]:
         home = cache / source.rpartition(".")[2]

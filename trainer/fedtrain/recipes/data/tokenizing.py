@@ -54,6 +54,7 @@ class TokenizePass:
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
         chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
+        del chosen["skips_unreadable"]  # It changes no token, and older caches stay valid.
         reader = type(self._reader).__name__  # An older training has a reader of its own.
         return json.dumps([VERSION, chosen, reader, self._encoder.describe()], sort_keys=True)
 

@@ -68,6 +68,7 @@ class OwnRecords:
             vocabulary_size=recipe.count_vocabulary() if context.is_private else None,
             private=context.is_private,
             for_owner=context.is_private or context.is_trial,
+            skips_unreadable=recipe.skips_unreadable,
         )
         return recipe.create_encoder(recipe.reader_class(options, recipe.settings))
 

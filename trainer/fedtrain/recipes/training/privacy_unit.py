@@ -29,7 +29,8 @@ def check_unit(task: ParticipantTask, folder: Path, reader: Reader[Any, Any]) ->
         return
     is_confirmed = os.environ.get(CONFIRM_UNIT_ENV) == task.uid
     if reader.options.counts_without_ids and not is_confirmed and budget.has_trained(task):
-        names = find_files(folder, reader.options.files, FILES, reader.layouts)
+        # What cannot be read is reported when the records are, and only to their owner.
+        names = find_files(folder, reader.options.files, FILES, reader.layouts, warn=lambda _: None)
         if any(reader.has_sentences(folder / name) for name in names):
             raise DataError(
                 UNIT_UNCONFIRMED,

@@ -35,6 +35,7 @@ class Recipe(ABC, Generic[S]):
             changes the rounding, so a training with a budget does not.
         saves_gpu_time: Whether the training began with 0.7.0 or later, whose steps, probes and
             generation round differently on a GPU. Unlike `optimizes_steps`, it holds with a budget.
+        skips_unreadable: As in `DataOptions`, for a training that began before 0.7.0.
     """
 
     reader_class: ClassVar[type[Reader[Any, Any]]]
@@ -44,6 +45,7 @@ class Recipe(ABC, Generic[S]):
     order: ClassVar[Order] = Order()
     may_optimize_steps: ClassVar[bool] = True
     saves_gpu_time: ClassVar[bool] = True
+    skips_unreadable: ClassVar[bool] = False
 
     model: Any
     tokenizer: Any
