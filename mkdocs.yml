@@ -124,6 +124,7 @@ nav:
   - Glossary: reference/glossary.md
   - Language models: reference/models.md
   - Formulas: reference/formulas.md
+  - The check of memorization: reference/memorization.md
   - Changelog: CHANGELOG.md
   - Other resources:
     - FederatedRound: reference/round.md
