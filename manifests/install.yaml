@@ -4923,7 +4923,8 @@ spec:
                     title: number of seconds
                     type: integer
                     description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script that calls
-                      rnd.resume saves its state between SIGTERM and SIGKILL.
+                      rnd.resume saves its state between SIGTERM and SIGKILL. Without Kubernetes,
+                      the default is 10, and stopping `fedtrain run` or an agent allows at least 100.
                   hangTimeout:
                     example: 1h30m
                     maxLength: 24
@@ -6062,7 +6063,9 @@ spec:
                           title: number of seconds
                           type: integer
                           description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script that
-                            calls rnd.resume saves its state between SIGTERM and SIGKILL.
+                            calls rnd.resume saves its state between SIGTERM and SIGKILL. Without
+                            Kubernetes, the default is 10, and stopping `fedtrain run` or an agent
+                            allows at least 100.
                         hangTimeout:
                           example: 1h30m
                           maxLength: 24
@@ -7850,7 +7853,9 @@ spec:
                             title: number of seconds
                             type: integer
                             description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script
-                              that calls rnd.resume saves its state between SIGTERM and SIGKILL.
+                              that calls rnd.resume saves its state between SIGTERM and SIGKILL. Without
+                              Kubernetes, the default is 10, and stopping `fedtrain run` or an agent
+                              allows at least 100.
                           hangTimeout:
                             example: 1h30m
                             maxLength: 24

@@ -3032,7 +3032,8 @@ spec:
                     title: number of seconds
                     type: integer
                     description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script that calls
-                      rnd.resume saves its state between SIGTERM and SIGKILL.
+                      rnd.resume saves its state between SIGTERM and SIGKILL. Without Kubernetes,
+                      the default is 10, and stopping `fedtrain run` or an agent allows at least 100.
                   hangTimeout:
                     example: 1h30m
                     maxLength: 24
@@ -4171,7 +4172,9 @@ spec:
                           title: number of seconds
                           type: integer
                           description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script that
-                            calls rnd.resume saves its state between SIGTERM and SIGKILL.
+                            calls rnd.resume saves its state between SIGTERM and SIGKILL. Without
+                            Kubernetes, the default is 10, and stopping `fedtrain run` or an agent
+                            allows at least 100.
                         hangTimeout:
                           example: 1h30m
                           maxLength: 24
@@ -5959,7 +5962,9 @@ spec:
                             title: number of seconds
                             type: integer
                             description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script
-                              that calls rnd.resume saves its state between SIGTERM and SIGKILL.
+                              that calls rnd.resume saves its state between SIGTERM and SIGKILL. Without
+                              Kubernetes, the default is 10, and stopping `fedtrain run` or an agent
+                              allows at least 100.
                           hangTimeout:
                             example: 1h30m
                             maxLength: 24
