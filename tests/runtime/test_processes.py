@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness.coordinator import until
 from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime import processes
 from fedoperator.runtime.executor import Executor
@@ -125,3 +126,24 @@ def test_a_process_in_a_container_is_killed_only_if_it_has_the_same_folder(tmp_p
         assert process.stdout.readline() == b"ready\n"
         processes.kill(marker)
     assert process.returncode == (-signal.SIGKILL if mounted == "own" else 0)
+
+
+@pytest.mark.processes
+def test_a_stop_waits_for_the_script_although_nobody_reads_the_output(tmp_path: Path) -> None:
+    script = "trap 'sleep 1; touch saved; exit' TERM; touch begun; while :; do sleep 0.1; done"
+    work = of_each_role(trainer={"image": "i", "command": ["sh", "-c", script]})[Role.TRAIN]
+    executor = Executor(RunDir(tmp_path), a_machine(tmp_path), jobs=1)
+    (tmp_path / "logs").mkdir()
+    (tmp_path / "exchange" / work.folder).mkdir(parents=True)
+    reader, writer = os.pipe()
+    os.close(reader)
+    executor.warn = lambda line: os.write(writer, line.encode())
+    executor.create(work)
+    try:
+        executor.poll()
+        until((tmp_path / "begun").exists, 30)
+        executor.save_rounds(lambda: False)
+    finally:
+        processes.kill(str(tmp_path / "children"))
+        os.close(writer)
+    assert (tmp_path / "saved").exists()

@@ -5,6 +5,7 @@ workloads are deleted on exit; the next run recreates those attempts, and reuses
 they had already published.
 """
 
+import contextlib
 import math
 import os
 import signal
@@ -266,7 +267,7 @@ class Executor:
         while (seconds := self._count_seconds_left()) > 0 and not should_kill():
             if time.monotonic() >= watch_at:
                 if not is_announced and any(map(_may_save, self._running.values())):
-                    self.warn(
+                    self._warn_while_stopping(
                         f"waiting up to {math.ceil(seconds)} s for the training to finish its step "
                         "and save a checkpoint; a second Ctrl-C kills it"
                     )
@@ -284,6 +285,11 @@ class Executor:
             self._run_dir.remove_workload(name)
         self._running.clear()
 
+    def _warn_while_stopping(self, line: str) -> None:
+        # The signal may have ended the terminal or a `tee` too, which must not cost the round.
+        with contextlib.suppress(OSError):
+            self.warn(line)
+
     def _count_seconds_left(self) -> float:
         times = (running.kill_at for running in self._running.values() if running.kill_at)
         return max(times, default=0.0) - time.monotonic()
@@ -292,7 +298,7 @@ class Executor:
         was_killed = running.nodes[0].returncode == -signal.SIGKILL
         path = self.machine.message_path(running.status.name, 0)
         if _may_save(running) and (was_killed or status_file.is_unsaved(path)):
-            self.warn(
+            self._warn_while_stopping(
                 f"warning: the round of {running.status.key.participant} was not saved, so it "
                 "will restart from its last checkpoint, or from its beginning"
             )

@@ -38,8 +38,10 @@ class Terminal:
     def log(self, text: str) -> None:
         """Print and record a text that is safe for a terminal. Only its first line gets the time,
         so that a manifest in it can be pasted."""
-        self.show(text)
-        self.record(text)
+        try:
+            self.show(text)
+        finally:
+            self.record(text)
 
     def record(self, text: str) -> None:
         """Append a text to the log file only. The agent keeps working if that fails."""
