@@ -82,8 +82,15 @@ def test_sigterm_in_a_step_of_12_seconds_repeats_no_step(agent, to_all, offered,
     assert NOT_SAVED not in agent.said
 
 
-@for_release
-@pytest.mark.parametrize(("is_stopping", "offered"), [(False, {}), (True, {}), (True, RESIDENT)])
+@pytest.mark.promise
+@pytest.mark.parametrize(
+    ("is_stopping", "offered"),
+    [
+        pytest.param(False, {}, marks=for_release),
+        pytest.param(True, {}, marks=for_release),
+        (True, RESIDENT),
+    ],
+)
 def test_a_withdrawal_does_not_wait_for_the_step(agent, is_stopping, offered):
     offer = reach_slow_step(agent, offered, PAUSE="30")
     process = agent.started[-1]
