@@ -48,6 +48,11 @@ class Scored(NamedTuple):
     row: RowScores
     own: int
 
+    @property
+    def has_standard_sentence(self) -> bool:
+        """Without it, only the end token follows the note's own."""
+        return len(self.base) > self.own + 1
+
     def find_best_own_passage(self) -> float:
         """Its bits, from where the sentence was planted and not from what the check detects."""
         bits = self.base * (self.row.positions < self.own)
@@ -176,8 +181,9 @@ def report_recitals(
     print(f"of those, {len(long & counted)} count")
     for at in sorted(recited - counted):
         print(f"missed: line {at + 1}, with {bits[at]:.0f} bits of its own")
-    needless = sum(training[at].find_best_own_passage() <= limit for at in counted)
-    print(f"{needless} count only because of the standard sentence")
+    letters = [training[at] for at in counted if training[at].has_standard_sentence]
+    needless = sum(note.find_best_own_passage() <= limit for note in letters)
+    print(f"{len(letters)} with the standard sentence count, {needless} only because of it")
     plain = statistics.choose_limit(compare(tests, set()))
     found = sum(one.best > plain for one in compare([training[at] for at in long], set()))
     print(f"if shared text had bits, {found} of the {len(long)} would count, above {plain:.0f}")
