@@ -12,7 +12,7 @@ from fedoperator.cli.main import main
 from fedoperator.notebook import run as notebook
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.tracking import run_data
-from fedtrain.contract import MEMORIZATION_METRICS, Role
+from fedtrain.contract import MEMORIZATION_METRICS, Memorization, Role
 from tests.support import peak
 from tests.support.rounds.simulator import a_cluster
 from tests.support.sites.owner_page import read_text
@@ -131,6 +131,16 @@ def test_a_count_of_zero_is_never_shown_as_an_all_clear(tmp_path: Path, show, vi
     }[view]()
     assert_qualified(said)
     assert "no long passage counted in 60 sampled records" in said
+
+
+@pytest.mark.parametrize(
+    ("low", "unfit", "warns"), [(0.8, 0, True), (0.5, 0, False), (0.8, 1, False)]
+)
+def test_a_summary_says_what_an_auc_above_chance_means(low, unfit, warns) -> None:
+    found = Memorization(
+        records=24, trained=24, repeated=0, unfit=unfit, auc=0.9, auc_low=low, auc_high=1
+    )
+    assert ("can guess whether it was trained on" in found.summarize()) == warns
 
 
 @pytest.mark.parametrize(

@@ -86,8 +86,10 @@ def format_lines(training: Training, last: FederatedRound | None) -> Iterator[st
     yield from (f"  {line}" for line in rounds or ["no figures were reported"])
     tasks = last.status.evaluation if last else ()
     found = {task.name: one for task in tasks if (one := Memorization.from_metrics(task.metrics))}
-    for name in sorted(found, key=lambda name: -found[name].repeated)[:_MOST_LINES]:
-        yield f"    {name}: {found[name].summarize()}"
+    risks = {name: (one.repeated, one.tells_records_apart) for name, one in found.items()}
+    for name in sorted(found, key=lambda name: risks[name], reverse=True)[:_MOST_LINES]:
+        line = f"    {name}: {found[name].summarize()}"
+        yield from textwrap.wrap(line, _WIDTH, subsequent_indent=" " * 6)
     yield from format_caveat()
     if any(one.repeated or one.tells_records_apart for one in found.values()):
         yield from textwrap.wrap(MEMORIZATION_REMEDIES, _WIDTH)

@@ -91,6 +91,28 @@ def test_a_job_outlasts_a_suspension_and_fails_without_its_model(agent: Agent) -
 
 
 @pytest.mark.processes
+@pytest.mark.parametrize("phase", ["Succeeded", pytest.param("Failed", marks=pytest.mark.release)])
+def test_a_job_leaves_no_token_cache_and_keeps_the_logs_of_a_failure(agent: Agent, phase) -> None:
+    training, has_failed = agent.coordinator.root.name, phase == "Failed"
+    (agent.out / "exchange" / training).mkdir(parents=True)
+    home = agent.out / "scratch/north" / training / "north"
+    is_kept = {
+        home / "tokens/training-records.txt": False,
+        home / "answers/repeated-1.txt": True,
+        home / "state/state.json": True,
+        home / "midround/step": has_failed,
+        agent.out / "logs" / f"{agent.coordinator.uid}.train.log": has_failed,
+    }
+    for file in is_kept:
+        file.parent.mkdir(parents=True)
+        file.touch()
+    agent.coordinator.announce("north", phase=phase)
+    agent.start("--exit-when-done").wait(50)
+    assert "exiting, because" in agent.said
+    assert {file: file.exists() for file in is_kept} == is_kept
+
+
+@pytest.mark.processes
 @pytest.mark.release
 def test_a_gpu_that_only_the_environment_names_is_not_announced(agent: Agent) -> None:
     agent.start(CUDA_VISIBLE_DEVICES="99")

@@ -277,9 +277,11 @@ def test_only_the_owner_learns_from_how_many_records_a_sample_was_drawn(
     agent.stop()
 
     for view in (agent.said, owner_page.read_text(owner_page.write_file(agent.out))):
-        assert view.count(f"33 of your {total:,} records") == 1
+        assert view.count(f"{total:,}") == 1
         assert contract.SAMPLE_CAVEAT in view
         assert "fedtrain site passages" in view
+    assert f"33 sampled records (you have {total:,})" in agent.said
+    assert f"`fedtrain site passages --out {agent.out}`" in agent.said
     assert main.main(["export", str(agent.out), str(tmp_path / "shared")]) == 0
     folders = (coordinator.out, agent.out / final_models.FOLDER, tmp_path / "shared")
     files = [path for folder in folders for path in folder.rglob("*") if path.is_file()]

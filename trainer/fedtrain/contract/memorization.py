@@ -20,7 +20,18 @@ __all__ = [
     "add_memorization",
     "describe_repeats",
     "drop_memorization",
+    "format_passages_hint",
 ]
+
+
+def format_passages_hint(flags: str = "") -> str:
+    """Where to read the passages. `flags` select the site, if the reader's site is known."""
+    command = f"fedtrain site passages {flags}".rstrip()
+    return (
+        f"A data owner can read the passages, including short ones, with `{command}` or on the "
+        "participant's scratch volume."
+    )
+
 
 PASSAGES_FILE = "repeated-{}.txt"
 """In `ANSWERS_FOLDER`, for the model of each checked round."""
@@ -30,10 +41,7 @@ SAMPLE_CAVEAT = (
     "The check covers only a sample of the records, and short secrets such as names, dates and "
     "numbers often escape its count."
 )
-PASSAGES_HINT = (
-    "A data owner can read the passages, including short ones, with `fedtrain site passages` or on "
-    "the participant's scratch volume."
-)
+PASSAGES_HINT = format_passages_hint()
 MEMORIZATION_CAVEAT = f"{SAMPLE_CAVEAT} {PASSAGES_HINT}"
 """Every view says this with a result, because a count of 0 would otherwise read as an all-clear."""
 MEMORIZATION_LIMITS = (
@@ -42,10 +50,12 @@ MEMORIZATION_LIMITS = (
     "it."
 )
 MEMORIZATION_REMEDIES = (
-    "fedtrain does not stop a release, so the members must agree on a remedy: remove duplicates "
-    "and identifiers and train again, train for fewer epochs, choose an earlier model that still "
-    "exists, or train with a privacy budget."
+    "fedtrain does not stop the release of a model that repeats records or reveals which ones it "
+    "was trained on, so the members must agree on a remedy: remove duplicates and identifiers and "
+    "train again, train for fewer epochs, choose an earlier model that still exists, or train with "
+    "a privacy budget."
 )
+_MEMBERSHIP_RISK = "whoever has a record and the model can guess whether it was trained on"
 _PREFIX = "memorization_"
 
 T = TypeVar("T")
@@ -116,8 +126,11 @@ class Memorization:
         """A phrase. Pass `total`, from `SampleSource`, only where the owner alone reads it."""
         counted = describe_repeats(self.repeated, self.records)
         if total is not None:
-            counted += f" ({self._describe_sample(total)})"
-        return f"{counted}, AUC {self._format_auc()}" + (", but unfit" if self.unfit else "")
+            counted += f" (you have {total:,})"
+        summary = f"{counted}, AUC {self._format_auc()}"
+        if self.tells_records_apart:
+            return f"{summary}, so {_MEMBERSHIP_RISK}"
+        return f"{summary}, but unfit" if self.unfit else summary
 
     def explain(self, total: int | None = None) -> list[str]:
         """Paragraphs for the owner, who has `total` training records if that is known."""
@@ -135,7 +148,7 @@ class Memorization:
         )
         meaning = "So the check cannot tell them apart."
         if self.tells_records_apart:
-            meaning = "So whoever has a record and the model can guess whether it was trained on."
+            meaning = f"So {_MEMBERSHIP_RISK}."
         if self.unfit:
             meaning = (
                 "This comparison is unfit, because the base model already tells the two sets "

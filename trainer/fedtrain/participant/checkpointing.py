@@ -257,7 +257,7 @@ class Checkpointer:
             progress = dict(saved.metadata["progress"])
             # With a privacy budget, the script's progress may hold losses, which have no noise.
             is_private = self.task is not None and self.task.budget is not None
-            shown = "" if is_private else f" {json.dumps(progress)}"
+            shown = "" if is_private or not progress else f" {json.dumps(progress)}"
             self.ranks.log(f"resuming after step {self._steps}{shown}")
             return progress
         return {}

@@ -13,6 +13,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.models import base_models, unfinished_downloads
 from fedoperator.sites.agent.runner.base import Runner
 from fedoperator.sites.records import nofollow, storage
+from fedoperator.sites.records.results.history import History
 from fedtrain.contract import Role
 
 UNSENT_RETENTION = 30 * 24 * 3600.0
@@ -55,6 +56,21 @@ def sweep(folder: RunDir, runner: Runner, offers: Collection[Offer]) -> None:
             runner.stop(workload)
     storage.remove_downloads(folder, offers, unfinished_downloads.list_resumable(folder))
     base_models.remove_abandoned(folder, offers)
+
+
+def sweep_at_exit(folder: RunDir) -> None:
+    """Clean up once no training is under way, because no agent will be there to `sweep` in a day.
+
+    A training that has not succeeded keeps its logs and checkpoints, so that the owner can find the
+    cause and resume it.
+    """
+    entries = History(folder.root).entries
+    succeeded = {uid[:8] for uid, entry in entries.items() if entry.phase == "Succeeded"}
+    for training in nofollow.list_folder(folder.exchange, folder.exchange):
+        if training.name[-8:] in succeeded:
+            storage.remove_logs_and_checkpoints(folder, training)
+        else:
+            storage.remove_token_caches(folder, training)
 
 
 def select_last_failures(workloads: Mapping[str, WorkloadStatus]) -> set[str]:

@@ -15,7 +15,7 @@ from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.sites.agent import joining, key_file, loop
+from fedoperator.sites.agent import joining, key_file, loop, retention
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.key_rotation import KeyRotation
@@ -167,6 +167,7 @@ def run(options: SiteOptions) -> int:
                 finally:
                     executor.stop(signals.should_kill)
             if not signals.received:
+                retention.sweep_at_exit(folder)
                 agent.log(ending.describe())
                 return 0 if ending.has_succeeded else 1
             cause = signal.Signals(signals.received[0]).name

@@ -265,8 +265,17 @@ def remove_logs_and_checkpoints(folder: RunDir, training: Path) -> None:
     """
     for log in folder.logs.glob(f"{training.name[-8:]}*"):
         log.unlink()
+    _remove_from_scratch(folder, training, "midround")
+    remove_token_caches(folder, training)
+
+
+def remove_token_caches(folder: RunDir, training: Path) -> None:
+    """Delete a recipe's copy of the records, which it makes again if the training resumes."""
+    _remove_from_scratch(folder, training, "tokens")
+
+
+def _remove_from_scratch(folder: RunDir, training: Path, name: str) -> None:
     scratch = folder.root / "scratch"
     for participant_dir in nofollow.list_folder(scratch, scratch):
         for participant in nofollow.list_folder(scratch, participant_dir / training.name):
-            for name in ("midround", "tokens"):
-                nofollow.remove(scratch, participant / name)
+            nofollow.remove(scratch, participant / name)

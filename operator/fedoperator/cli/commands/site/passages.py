@@ -35,7 +35,7 @@ def add_parser(commands: parsing.Commands) -> None:
         "passages",
         help="show the passages of your records that a model repeats",
         description=DESCRIPTION,
-        exits={0: "shown", 1: "no model has been checked"},
+        exits={0: "shown", 1: "no model has been checked, or the passages were deleted"},
     )
     parser.add_argument(
         "--out",
@@ -60,7 +60,10 @@ def run(options: argparse.Namespace) -> int:
     files = sorted(scratch.glob(f"*/*/*/{ANSWERS_FOLDER}/{name}"), key=lambda f: (len(f.name), f))
     if not files:
         which = "model" if options.round is None else f"model of round {options.round}"
-        raise UsageError(f"no {which} has been checked in {scratch}; see evaluation.memorization")
+        raise UsageError(
+            f"found no passages in {scratch}: either no {which} has been checked "
+            "(see evaluation.memorization), or the passages were deleted"
+        )
     final_rounds = _read_final_rounds(options.out) if options.round is None else {}
     for folder, file in sorted({file.parent: file for file in files}.items()):
         participant, training, *_ = folder.relative_to(scratch).parts

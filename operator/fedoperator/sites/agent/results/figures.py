@@ -4,6 +4,7 @@ They are read before the consent's filter for metrics applies, because they neve
 """
 
 import json
+import shlex
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -122,7 +123,7 @@ def _read_total(folder: RunDir, task: ParticipantTask, home: str) -> int | None:
         return None
 
 
-def describe_new_check(before: Entry, after: Entry, task: ParticipantTask) -> list[str]:
+def describe_new_check(before: Entry, after: Entry, task: ParticipantTask, out: Path) -> list[str]:
     """Lines for the owner's terminal, if `add_task` has added a result on memorization."""
     if task.role is not Role.EVALUATE or task.model is None:
         return []
@@ -134,7 +135,8 @@ def describe_new_check(before: Entry, after: Entry, task: ParticipantTask) -> li
         return []
     subject = f"{after.name}, round {task.round}, memorization at {task.participant}"
     summary = found.summarize(own.sampled_from.get(digest))
-    return [f"{subject}: {summary}", contract.MEMORIZATION_CAVEAT]
+    hint = contract.format_passages_hint(f"--out {shlex.quote(str(out))}")
+    return [f"{subject}: {summary}", f"{contract.SAMPLE_CAVEAT} {hint}"]
 
 
 def _add_count(measured: Measurements, model: str, count: int | None) -> Measurements:

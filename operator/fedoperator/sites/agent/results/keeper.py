@@ -110,7 +110,7 @@ class ResultKeeper:
         if tuned is not None and (before is None or before.adapted != tuned):
             where = figures.locate_adapted(self.folder, name, tuned)
             self._say(f"{entry.name}: {name} has saved its fine-tuned model in {where}")
-        for line in figures.describe_new_check(entry, new, offer.task):
+        for line in figures.describe_new_check(entry, new, offer.task, self.folder.root):
             self._say(line)
 
     def record_note(self, task: TaskRecord, line: str) -> None:

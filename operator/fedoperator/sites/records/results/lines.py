@@ -5,7 +5,7 @@ from fedoperator.protocol import notices
 from fedoperator.protocol.notices import TrainingNotice
 from fedtrain.contract import BUDGET_SPENT
 
-OFFLINE = "the coordinator is offline and no training is under way; waiting for the next one"
+OFFLINE = "the coordinator is offline and no training is under way"
 
 _WITHHELD = {
     notices.NOT_SHARED: "the coordinator does not share the final model (spec.shareResult)",
