@@ -235,6 +235,8 @@ def test_with_shared_noise_only_alone_gets_a_rate_and_four_epochs(init, flags, e
     spec = TrainingSpec.model_validate(read_spec())
     assert spec.shares_noise
     assert (spec.recipe.learning_rate, spec.recipe.epochs) == expected
+    assert (spec.adapters.aggregation, spec.adapters.rank) == ("FrozenA", 32)
+    assert spec.strategy.learning_rate == 0.004
     assert "is off, because it does not work with a privacy budget" in printed
 
 

@@ -117,6 +117,13 @@ def test_a_new_budget_leaves_alone_its_rate_and_gives_it_four_epochs(tmp_path):
     assert (recipe["learningRate"], recipe["epochs"]) == (0.001, 0.4)
 
 
+def test_a_new_budget_gives_a_language_model_the_same_settings_as_init(tmp_path):
+    invite(file := a_project(tmp_path, None, "SFT"), *SITES, URL, "--epsilon=3", "--person=mrn")
+    spec = manifest.load_valid(str(file)).training["spec"]
+    assert spec["adapters"] == {"aggregation": "FrozenA", "rank": 32}
+    assert spec["strategy"] == {"name": "FedAdam", "learningRate": 0.004}
+
+
 def test_a_running_study_with_shared_noise_does_not_fall_back_to_local_noise(tmp_path, capsys):
     invite(file := a_project(tmp_path, 3.0), *SITES, URL)
     assert main.main(["site", "invite", "--remove=west", "--epsilon=3", f"--to={file}"]) == 1

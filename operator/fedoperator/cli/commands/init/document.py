@@ -238,6 +238,8 @@ def render(result: SplitResult, choices: Choices) -> str:
     if choices.epsilon is not None:
         comments["spec.recipe.epochs"] = "in each round of the baseline Alone"
         comments["spec.recipe.learningRate"] = "of the baseline Alone"
+    if "learningRate" in spec.get("strategy", {}):
+        comments["spec.strategy"] = "this rate suits only these adapters"
     lines = ["# Written by `fedtrain init`. To train: fedtrain run federation.yaml --out out"]
     return "\n".join([*lines, *_write_block(whole, "", comments)]) + "\n"
 

@@ -136,4 +136,7 @@ def _tune_shared_noise(info: RecipeInfo) -> dict[str, Any]:
         return spec | {"recipe": {"freezeBase": True}}
     if "cachePrefix" in info.settings:
         spec["recipe"] = {"loraLayers": 10, "cachePrefix": True}
+    if info.generates:
+        spec["strategy"]["learningRate"] = 0.004
+        return spec | {"adapters": {"aggregation": "FrozenA", "rank": 32}}
     return spec | {"adapters": {"rank": 8}}

@@ -114,13 +114,16 @@ def _set_budget(spec: Spec, epsilon: float) -> None:
         privacy["noise"] = "Local"
         return
     privacy |= {"noise": "Shared", "roster": invited_sites.PENDING}
-    if (spec.get("strategy") or {}).get("name") not in STRATEGIES:
+    keeps_strategy = (spec.get("strategy") or {}).get("name") in STRATEGIES
+    if not keeps_strategy:
         spec["strategy"] = {"name": STRATEGIES[0]}
     if recipe := spec.get("recipe"):  # a round is now one step, so the old settings do not suit
         tuned = choose_tuning(recipe["name"], [0] * max(1, len(spec["participants"])), 0, epsilon)
         own = {key: value for key, value in recipe.items() if key not in LOCAL_SETTINGS}
         spec.pop("adapters", None)
         spec |= {key: tuned[key] for key in ("rounds", "adapters") if key in tuned}
+        if not keeps_strategy:
+            spec["strategy"] = tuned["strategy"]
         spec["recipe"] = own | tuned.get("recipe", {})
         baselines = (spec.get("evaluation") or {}).get("baselines") or ()
         if "Alone" in baselines and RECIPES[recipe["name"]].generates:
