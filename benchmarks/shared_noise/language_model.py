@@ -145,7 +145,7 @@ def main() -> None:
     add = parser.add_argument
     add("--work", type=Path, required=True, metavar="FOLDER", help="keeps the data and the runs")
     add("--time-one-round", action="store_true", help="only estimate how long the rounds take")
-    add("--sample-rate", type=float, default=0.25)
+    add("--sample-rate", type=float, default=0.125)
     args = parser.parse_args()
     work = args.work.resolve()
     training = write_data(work)
