@@ -35,5 +35,5 @@ def hash_runs(tokens: Tokens) -> NDArray[np.uint64]:
     if len(tokens) < RUN_TOKENS:
         return np.empty(0, np.uint64)
     powers = np.cumprod(np.full(RUN_TOKENS, _HASH_BASE, np.uint64))
-    hashes: NDArray[np.uint64] = sliding_window_view(tokens.astype(np.uint64), RUN_TOKENS) @ powers
-    return hashes
+    runs = sliding_window_view(tokens.astype(np.uint64), RUN_TOKENS)
+    return np.asarray(runs @ powers, dtype=np.uint64)
