@@ -287,3 +287,13 @@ def test_more_lora_layers_than_the_model_has_are_an_error(plan: Planner) -> None
     code, output = plan.run("--gpu-memory", "24GB", recipe={"loraLayers": 999}, **LORA)
     assert code == 1
     assert "recipe.loraLayers: 999" in output
+
+
+def test_a_vision_tower_keeps_its_16_bits_with_nf4(plan: Planner) -> None:
+    def count(layers: int) -> float:
+        text = {"hidden_size": 2560, "intermediate_size": 10240, "num_hidden_layers": 2}
+        vision = {"hidden_size": 1024, "intermediate_size": 2048, "num_hidden_layers": layers}
+        config = {"model_type": "gemma3", "text_config": text, "vision_config": vision}
+        return plan.count(config=config, recipe={"quantization": "NF4"}, **LORA)
+
+    assert count(65) - count(1) == pytest.approx(1, abs=0.01)  # 64 layers have 2**29 weights.

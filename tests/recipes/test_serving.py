@@ -233,3 +233,27 @@ def test_an_encoder_decoder_model_gets_no_commands(tmp_path):
         describe_serving(an_export(tmp_path, None, architecture="T5ForConditionalGeneration"))
         is None
     )
+
+
+QWEN3_VL = {"size": {"longest_edge": 512**2}, "patch_size": 16, "merge_size": 2}
+QWEN2_VL = {"max_pixels": 448**2, "patch_size": 14, "merge_size": 2}
+
+
+@pytest.mark.parametrize(
+    ("file", "config", "is_limited"),
+    [
+        ("processor_config.json", {"image_processor": QWEN3_VL}, True),
+        ("preprocessor_config.json", QWEN2_VL, True),
+        ("preprocessor_config.json", {"size": {"longest_edge": 512}}, False),
+        ("preprocessor_config.json", QWEN2_VL | {"max_pixels": "INJECTED"}, False),
+        ("preprocessor_config.json", QWEN2_VL | {"patch_size": 0}, False),
+    ],
+)
+def test_llama_cpp_gets_the_tower_and_the_trained_image_size(tmp_path, file, config, is_limited):
+    (tmp_path / file).write_text(json.dumps(config))
+    assert "mmproj" not in describe_serving(an_export(tmp_path, CHATML))
+    (tmp_path / RECIPE_FILE).write_text(json.dumps({"arguments": ["--images"]}))
+    commands = describe_serving(tmp_path).split("```")[1]
+    assert "convert_hf_to_gguf.py . --mmproj --outfile mmproj.gguf\n" in commands
+    limit = " \\\n  --image-max-tokens 256" if is_limited else ""
+    assert commands.endswith(f"--mmproj mmproj.gguf{limit}\n")

@@ -182,7 +182,7 @@ class _Step:
         if setup.quantized:  # bitsandbytes takes only linear layers, so experts keep their 16 bits
             narrowing = sum(stack.layers * stack.inner * stack.hidden for stack in model.stacks)
             kept = model.family.is_t5 * narrowing  # Transformers does not quantize T5's wo
-            frozen -= (2 - _NF4_BYTES) * (model.all_linears - kept + model.tower)
+            frozen -= (2 - _NF4_BYTES) * (model.all_linears - kept)
         return (frozen + 4 * self.trained) / setup.shards
 
     def evaluate(self) -> float:

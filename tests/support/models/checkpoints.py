@@ -61,6 +61,8 @@ def a_multimodal_checkpoint(folder: Path) -> Path:
     """A Gemma 3 with a vision tower, and its processor."""
     import transformers
 
+    from tests.support.models.published import use_published_names
+
     sizes = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1}
     sizes |= {"num_attention_heads": 2}
     config = transformers.Gemma3Config(
@@ -70,6 +72,7 @@ def a_multimodal_checkpoint(folder: Path) -> Path:
         mm_tokens_per_image=4,
     )
     transformers.Gemma3ForConditionalGeneration(config).save_pretrained(folder)
+    use_published_names(folder)
     marks = {"boi_token": "w7", "eoi_token": "w8", "image_token": "w9"}
     tokenizer, images = (
         a_tokenizer(extra_special_tokens=marks),

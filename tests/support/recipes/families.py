@@ -4,6 +4,7 @@ import torch
 import transformers
 
 from generate.model_families import SIZES, Family
+from tests.support.models.published import use_published_names
 from tests.support.recipes import encoder_decoder
 from tests.support.recipes.templates import CHATML, a_chat_tokenizer
 
@@ -23,5 +24,6 @@ def save_family(family: Family, folder) -> None:
         parts["vision_config"] = dict(family.vision)
     torch.manual_seed(0)
     kind(kind.config_class(**parts)).save_pretrained(folder)
+    use_published_names(folder)
     # Transformers rebuilds the tokenizers of some families, and only one of bytes survives that.
     a_chat_tokenizer(CHATML).save_pretrained(folder)

@@ -1,11 +1,12 @@
 """Chooses the commands with which a model card shows how to serve its export.
 
-As in `card_code`, the export's files only select among fixed lines, and supply one integer.
+As in `card_code`, the export's files only select among fixed lines, and supply integers.
 """
 
 from pathlib import Path
 
 from fedtrain.cards.export_files import ModelKind, describe_export, read_object
+from fedtrain.cards.image_size import read_token_limit
 from fedtrain.contract import SERVING_FILE
 
 _TOOL_PARSERS = (
@@ -28,7 +29,7 @@ each request, send `"temperature": 0`, a `max_tokens`, and any `tools` that the 
 ```sh
 {vllm}
 
-python convert_hf_to_gguf.py . --outfile model.gguf  # a script of llama.cpp
+{convert}
 {llama}
 ```"""
 _NO_TEMPLATE = (
@@ -50,9 +51,7 @@ _UNKNOWN_REASONING = (
 _IMAGES = (
     "The training turned each image as its EXIF data says, and put transparent parts on white. A "
     "gray image of more than 8 bits was scaled linearly, so that its darkest pixel became 0 and "
-    "its brightest 255. `fedtrain predict` does the same, but for any other program you must. "
-    "llama.cpp also needs the vision tower, which `convert_hf_to_gguf.py --mmproj` writes and "
-    "`--mmproj` loads."
+    "its brightest 255. `fedtrain predict` does the same, but for any other program you must."
 )
 _DATE = (
     "The chat template writes a date into the prompt. A server may use today's, so this part of "
@@ -67,6 +66,7 @@ def describe_serving(folder: Path) -> str | None:
         return None
     template, facts = export.read_template(), read_object(folder / SERVING_FILE)
     vllm = ["vllm serve . --generation-config vllm"]
+    convert = ["python convert_hf_to_gguf.py . --outfile model.gguf  # a script of llama.cpp"]
     llama = ["llama-server -m model.gguf --jinja --temp 0 --repeat-penalty 1"]
     if export.has("chat_template.jinja"):  # Ollama leaves this file out of a GGUF.
         llama.append("--chat-template-file chat_template.jinja")
@@ -102,9 +102,14 @@ def describe_serving(folder: Path) -> str | None:
         notes.append(_DATE)
     if export.reads_images:
         notes.append(_IMAGES)
+        convert.append("python convert_hf_to_gguf.py . --mmproj --outfile mmproj.gguf")
+        llama.append("--mmproj mmproj.gguf")
+        if limit := read_token_limit(folder):  # llama.cpp does not read the processor's size.
+            llama.append(f"--image-max-tokens {limit}")
 
     commands = _COMMANDS.format(
         vllm=" \\\n  ".join(vllm),
+        convert="\n".join(convert),
         llama=" \\\n  ".join(llama),
     )
     return "\n\n".join([commands, *notes])

@@ -53,6 +53,7 @@ from fedtrain.hf import base_tokenizer
 from fedtrain.hf.merge_blocks import BlockMerger
 from fedtrain.hf.merge_method import choose_method, read_quantization, read_trained_config
 from fedtrain.hf.merge_plan import MergePlan, find_different
+from fedtrain.hf.tensor_names import choose_conversions
 from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."
@@ -97,7 +98,7 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
                 _save(_merge_layers(adapted), out, dtype)
         else:
             print(choose_method(folder, folder).describe_loading(), file=sys.stderr)
-            _save(_load_whole(plain), out, dtype)
+            _save(_load_whole(plain, base), out, dtype)
         for file in manifest.files.keys() - {CONFIG_FILE, BASE_CONFIG_FILE, "config.json"}:
             shutil.copyfile(plain / file, out / file)
     if name is not None:
@@ -111,13 +112,16 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
     return out
 
 
-def _load_whole(plain: Path) -> Any:
+def _load_whole(plain: Path, base: str | None) -> Any:
     settings = transformers.AutoConfig.from_pretrained(plain, trust_remote_code=False)
     model, report = _find_class(settings).from_pretrained(plain, output_loading_info=True)
     if odd := sorted({*report["missing_keys"], *report["unexpected_keys"]}):
         raise ValueError(f"only one of the model and its config has {odd[0]!r}; omit --merge")
-    # Saving undoes the conversions of loading, or those of the architecture if none are recorded.
-    compat.WEIGHT_CONVERSIONS.set(model, None)
+    base_names: list[str] = []
+    if base is not None and (weights := _find_weights(base, None)) is not None:
+        with open_model(weights, links=True) as files:
+            base_names = list(files.tensors)
+    compat.WEIGHT_CONVERSIONS.set(model, choose_conversions(model, base_names))
     return model
 
 

@@ -33,7 +33,7 @@ _HARMLESS_SETTINGS = {
     "trainable_token_indices",
 }
 """Any other setting of PEFT, now or in future, may change what a layer computes."""
-_WRAPPERS = {"model", "transformer"}
+_WRAPPERS = {"model", "transformer", "language_model", "vision_model"}
 """The parts of a tensor's name that Transformers adds, drops or moves when it loads a file."""
 _RENAMED = {"block_sparse_moe": "mlp"}
 _EXPERT_LAYERS: dict[str, list[tuple[str, ...]]] = {

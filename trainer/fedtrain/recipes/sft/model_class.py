@@ -14,9 +14,6 @@ from transformers.models.auto.modeling_auto import (
     MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES,
 )
 
-from fedtrain.files.adapter_config import BASE_CONFIG_FILE
-from fedtrain.files.model_config import parse_object
-from fedtrain.files.tensorfile import read_text
 from fedtrain.recipes.training.context import TaskContext
 
 
@@ -40,9 +37,5 @@ def choose_class(config: Any, trained: Collection[object]) -> Any:
 
 def list_trained_classes(context: TaskContext) -> list[object]:
     """The names of the classes as which the global model or the exported adapter was trained."""
-    if context.adapter is None:
-        trained = context.read_global_config()
-    else:
-        trained = parse_object(read_text(context.adapter / BASE_CONFIG_FILE))
-    names = trained.get("architectures")
+    names = context.read_trained_config().get("architectures")
     return names if isinstance(names, list) else []

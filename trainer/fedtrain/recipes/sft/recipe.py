@@ -28,6 +28,7 @@ from fedtrain.recipes.training.loading import (
 )
 from fedtrain.recipes.training.lora import add_lora
 from fedtrain.recipes.training.recipe import Recipe
+from fedtrain.recipes.training.unquantized import choose_unquantized
 
 _KIND = "a causal language model or an encoder-decoder model"
 
@@ -38,6 +39,7 @@ class SFT(Recipe[SFTSettings]):
     objective_class: ClassVar[type[NextTokenObjective]] = NextTokenObjective
     scorer_class = AnswerScorer
     create_check = check.create_check
+    quantizes_towers: ClassVar[bool] = False
 
     objective: NextTokenObjective
     has_encoder: bool
@@ -67,8 +69,14 @@ class SFT(Recipe[SFTSettings]):
         if has_encoder:
             check_encoder_decoder(config, settings, context)
         auto_class = self.choose_model_class(config)
+        frozen, unquantized = rank is not None, None
+        if settings.quantization:
+            with explain_failure(_KIND):
+                unquantized = choose_unquantized(
+                    auto_class, config, context, quantizes_towers=self.quantizes_towers
+                )
         model, tokenizer, missing = load_pretrained(
-            auto_class, folder, settings, _KIND, bf16=bf16, frozen=rank is not None
+            auto_class, folder, settings, _KIND, bf16=bf16, frozen=frozen, unquantized=unquantized
         )
         kind = model.config.model_type
         has_decoder = has_encoder or getattr(model.config, "is_decoder", False)

@@ -76,6 +76,12 @@ class TaskContext:
         """The config that the global model is exported with, or {} if there is none yet."""
         return parse_object(self.read_global_file(BASE_CONFIG_FILE, "config.json") or "")
 
+    def read_trained_config(self) -> dict[str, Any]:
+        """The base model's config as the exported adapter has it, or else the global model."""
+        if self.adapter is None:
+            return self.read_global_config()
+        return parse_object(read_text(self.adapter / BASE_CONFIG_FILE))
+
     def read_reading(self) -> int:
         """The `READING` with which the training began."""
         if self.task is None or self.task.model is None:

@@ -36,6 +36,7 @@ def load_pretrained(
     *,
     bf16: bool,
     frozen: bool,
+    unquantized: list[str] | None = None,
     **options: Any,
 ) -> tuple[Any, Any, set[str]]:
     """Load a model and its tokenizer, without running code or unpickling files from `folder`.
@@ -48,6 +49,7 @@ def load_pretrained(
         frozen: Whether the weights will stay as they are. Only then are they kept in bfloat16,
             which would round small steps away. With `fsdp`, they get their dtype only from
             `place_model`.
+        unquantized: The result of `choose_unquantized`.
         options: Further arguments of `from_pretrained`.
 
     Raises:
@@ -55,7 +57,7 @@ def load_pretrained(
             `settings` (BadParameter).
     """
     dtype = torch.bfloat16 if bf16 and frozen else torch.float32
-    options |= NO_CODE | (_build_4bit_options(dtype) if settings.quantization else {})
+    options |= NO_CODE | (_build_4bit_options(dtype, unquantized) if settings.quantization else {})
     mapping = keep_mapped(folder, dtype) if settings.fsdp else contextlib.nullcontext()
     with explain_failure(kind), mapping:
         model, report = auto_class.from_pretrained(
@@ -112,13 +114,14 @@ def _warn_of_unquantized_experts(model: Any) -> None:
     log(mark_warning(warning))
 
 
-def _build_4bit_options(dtype: torch.dtype) -> dict[str, Any]:
+def _build_4bit_options(dtype: torch.dtype, unquantized: list[str] | None) -> dict[str, Any]:
     """The arguments of `from_pretrained` for QLoRA (Dettmers et al. 2023)."""
     config = BitsAndBytesConfig(  # type: ignore[no-untyped-call]
         load_in_4bit=True,
         bnb_4bit_quant_type="nf4",
         bnb_4bit_use_double_quant=True,
         bnb_4bit_compute_dtype=dtype,
+        llm_int8_skip_modules=unquantized,
     )
     device = int(os.environ.get("LOCAL_RANK", "0")) if torch.cuda.is_available() else "cpu"
     return {"quantization_config": config, "device_map": {"": device}}
