@@ -5,7 +5,6 @@ import io
 
 import datasets
 import numpy as np
-import PIL.Image
 import pytest
 import safetensors.torch
 import transformers
@@ -15,11 +14,19 @@ from fedtrain import Round
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
-from fedtrain.recipes.sft.images.objective import _AHEAD
 from fedtrain.recipes.sft.images.processor import Processor
 from fedtrain.recipes.sft.images.recipe import ImageSFT
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
-from tests.support.recipes.images import FAMILIES, ImageSite, draw, write_colors, write_records
+from tests.support.recipes.images import (
+    FAMILIES,
+    ImageSite,
+    as_parts,
+    draw,
+    load,
+    load_processor,
+    write_colors,
+    write_records,
+)
 from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.sft import Site, distance, write_script
@@ -39,23 +46,6 @@ def site(request, tmp_path, monkeypatch):
 @pytest.fixture
 def gemma(tmp_path, monkeypatch):
     return ImageSite(tmp_path, monkeypatch)
-
-
-def load(path):
-    return PIL.Image.open(io.BytesIO(path.read_bytes()))
-
-
-def load_processor(folder):
-    processor = transformers.AutoProcessor.from_pretrained(folder)
-    pixels = transformers.AutoImageProcessor.from_pretrained(folder, backend="pil")
-    processor.image_processor = pixels
-    return processor
-
-
-def as_parts(question):
-    texts = [{"type": "text", "text": text} for text in question.split("<image>")]
-    parts = [part for text in texts for part in ({"type": "image"}, text)][1:]
-    return [{"role": "user", "content": [part for part in parts if part.get("text") != ""]}]
 
 
 def test_the_first_loss_is_that_of_trl(site, tmp_path):
@@ -170,14 +160,15 @@ def test_pixels_are_loaded_once_and_only_shortly_before_their_step(gemma):
     process, take_step, loaded, ahead = Processor.load, OrdinaryLoop._take_step, [], []
 
     def note_step(loop, *given):
-        loop._runner.recipe.objective._thread.submit(int).result()  # all that was asked for
+        for upcoming in loop._runner.recipe.objective._upcoming:
+            upcoming.pixels.result()
         ahead.append(len(loaded) - len(ahead))
         return take_step(loop, *given)
 
     gemma.patch.setattr(Processor, "load", lambda own, rows: loaded.append(1) or process(own, rows))
     gemma.patch.setattr(OrdinaryLoop, "_take_step", note_step)
     gemma.run(gemma.task(steps=6, batchSize=1))
-    assert ahead == [_AHEAD] * 5 + [1]
+    assert ahead == [2] * 5 + [1]  # this step's and the next one's
 
 
 def test_predict_gives_the_answers_of_transformers_at_the_trained_size(site, predict):

@@ -93,6 +93,17 @@ def test_the_estimated_rounding_error_is_that_of_real_integers():
     assert cluster.round(1).status.measured.rounding_error == pytest.approx(error, rel=0.02)
 
 
+def test_the_status_names_a_participant_without_any_image():
+    cluster = a_cluster().in_round(1)
+    cluster.succeed(cluster.task("south"), warning="NoImages")
+    cluster.settle().succeed_all().settle().succeed_all().settle()
+    assert warnings_of(cluster) == ["NoImages"]
+    lines = describe.summarize(cluster.training, list(cluster.rounds.values()), "", "", False)
+    (line,) = [line for line in lines if "without any image" in line]
+    assert "south" in line
+    assert "north" not in line
+
+
 @pytest.mark.parametrize("warning", ["ReferenceDiffers", "a patient's name", ["ReferenceDiffers"]])
 def test_only_the_fixed_reason_of_a_wrong_reference_is_passed_on(warning):
     cluster = a_cluster().in_round(1)

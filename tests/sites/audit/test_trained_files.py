@@ -67,6 +67,17 @@ def test_files_are_listed_again_only_after_a_change(site, budget):
     assert site_log(site.root, "--verify") == 0
 
 
+def test_files_count_as_unchanged_only_with_the_same_images(site, capsys):
+    digests = [f"sha256:{digit * 64}" for digit in "112"]
+    end_task(site, json.dumps(NOTE), round=1)  # as a trainer of 0.6.0 writes it
+    for number, digest in enumerate(digests, 2):
+        entries = end_task(site, json.dumps(NOTE | {"images": digest}), round=number)
+    assert [entry.get("imagesDigest") for entry in entries] == [None, *digests]
+    assert ["unchanged" in describe_line(e).text for e in entries] == [False, False, True, False]
+    assert site_log(site.root, "--verify") == site_log(site.root) == 0
+    assert "images 222222222222," in capsys.readouterr().out
+
+
 def test_very_many_long_names_are_cut_but_all_count(site):
     names = [f"{'🏥' * 300}{number}" for number in range(MAX_LISTED_FILES + 2)]
     (entry,) = end_task(site, a_note(*names))
@@ -87,8 +98,9 @@ def test_very_many_long_names_are_cut_but_all_count(site):
         json.dumps(NOTE | {"listed": [FILE | {"name": ["a"]}]}),
         json.dumps(NOTE | {"listed": [FILE | {"size": -1}]}),
         json.dumps(NOTE | {"digest": "a" * 100}),
+        json.dumps(NOTE | {"images": "lovelace.png"}),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_an_unusable_note_is_recorded_as_such(site, note):
     (entry,) = end_task(site, note)

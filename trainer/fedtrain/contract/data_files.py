@@ -36,15 +36,18 @@ class TrainedFiles:
         listed: The first `MAX_LISTED_FILES` of them. A very long name has lost its beginning.
         count, size: The number of all files, and their bytes.
         digest: Covers the whole name, the size and the digest of each of them.
+        images: One digest of the image files that their records name, if there are any. It is the
+            SHA-256 of what `b3sum --length 16` prints for their sorted paths in the data folder.
     """
 
     listed: tuple[DataFile, ...]
     count: int
     size: int
     digest: str
+    images: str | None = None
 
     @classmethod
-    def from_files(cls, files: Sequence[DataFile]) -> Self:
+    def from_files(cls, files: Sequence[DataFile], images: str | None = None) -> Self:
         whole = hashlib.sha256()
         for file in files:
             whole.update(f"{json.dumps([file.name, file.size, file.digest])}\n".encode())
@@ -53,6 +56,7 @@ class TrainedFiles:
             count=len(files),
             size=sum(file.size for file in files),
             digest=f"sha256:{whole.hexdigest()}",
+            images=images,
         )
 
     def to_json(self) -> str:
@@ -68,7 +72,11 @@ class TrainedFiles:
                 for one in note["listed"]
             )
             found = cls(
-                listed=listed, count=note["count"], size=note["size"], digest=note["digest"]
+                listed=listed,
+                count=note["count"],
+                size=note["size"],
+                digest=note["digest"],
+                images=note.get("images"),
             )
         except (KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"not a list of data files: {error}") from error
@@ -81,7 +89,8 @@ class TrainedFiles:
             raise ValueError("the count and the sizes must be whole numbers from 0")
         if len(self.listed) > min(self.count, MAX_LISTED_FILES):
             raise ValueError(f"it lists more files than it counts, or over {MAX_LISTED_FILES}")
-        for digest in (self.digest, *(file.digest for file in self.listed)):
+        images = () if self.images is None else (self.images,)
+        for digest in (self.digest, *images, *(file.digest for file in self.listed)):
             if type(digest) is not str or not _DIGEST.fullmatch(digest):
                 raise ValueError("a digest must have the form ALGORITHM:HEX")
         for file in self.listed:

@@ -9,4 +9,7 @@ WARNING_KEY = "warning"
 REFERENCE_DIFFERS = "ReferenceDiffers"
 """The reference model of a trainer such as DPO's is not the training's initial model."""
 
-RESULT_WARNINGS = (REFERENCE_DIFFERS,)
+NO_IMAGES = "NoImages"
+"""The recipe reads images, but no record has one. A task with a privacy budget never says so."""
+
+RESULT_WARNINGS = (REFERENCE_DIFFERS, NO_IMAGES)

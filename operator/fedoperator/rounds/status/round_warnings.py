@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import AggregationStats, RoundStatus
-from fedtrain.contract import REFERENCE_DIFFERS
+from fedtrain.contract import NO_IMAGES, REFERENCE_DIFFERS
 
 _MAX_NAMES = 5  # maximum number of participants that a warning names
 
@@ -38,6 +38,9 @@ def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
     accepted = [p for p in status.participants if p.state == "Accepted"]
     if any(p.reason == REFERENCE_DIFFERS for p in accepted):
         yield REFERENCE_DIFFERS, _WRONG_REFERENCE
+    if without_images := [p.name for p in accepted if p.reason == NO_IMAGES]:
+        text = f"{_format_names(without_images)} trained without any image"
+        yield NO_IMAGES, f"{text}; if they are in a column, name it in recipe.data.columns.images"
     norms = status.measured.norms if status.measured is not None else None
     if accepted and norms is not None and norms.most == 0:
         yield "NothingTrained", f"no participant has changed the model; {_TRAINING_HINT}"

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.data.reader import Reader, Values
+from fedtrain.recipes.data.record_types import Record
 
 IGNORED = -100
 """The label for which PyTorch's cross entropy computes no loss."""
@@ -112,6 +113,12 @@ class Encoder(ABC, Generic[R, Example]):
     @abstractmethod
     def preview(self, record: Mapping[str, Any]) -> Iterable[str]:
         """A title, and lines that show the data's owner what the model learns of a record."""
+
+    def read_ahead(
+        self, records: Iterable[tuple[str, Record]], columns: Columns
+    ) -> Iterable[tuple[str, Record]]:
+        """The records and their files in the same order, perhaps with their slow work done."""
+        return records
 
     def encode_record(
         self, values: Values, columns: Columns, unread: Sequence[str] = ()

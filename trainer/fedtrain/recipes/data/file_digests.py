@@ -3,13 +3,14 @@
 import json
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from blake3 import blake3
 
 from fedtrain.common import atomic
+from fedtrain.recipes.data.threads import cut_batches, map_in_threads
 
 ALGORITHM = "blake3"
 """A digest is its first 16 bytes, as `b3sum --length 16` prints them."""
@@ -18,21 +19,29 @@ _BLOCK = 1 << 20
 _SETTLING_NS = 2_000_000_000
 """A file may change again without a new timestamp, within the resolution of its file system."""
 
+ReportProgress = Callable[[int, int], None]
+"""Takes how much is done, and an estimate of all."""
 
-def hash_files(folder: Path, names: Sequence[str], notes: Path) -> dict[str, str]:
+
+def hash_files(
+    folder: Path, names: Sequence[str], notes: Path, report: ReportProgress | None = None
+) -> dict[str, str]:
     """The digest of each file's content. `notes` keeps them for the next call. Raises OSError.
 
     Copying tools can keep the size and the mtime of a changed file, but not its ctime.
     """
-    before, settled, digests = _read_notes(notes), {}, {}
-    for name in names:
-        now, status = time.time_ns(), (folder / name).stat()
-        signature = _sign(status)
-        noted = before.get(name, [])
-        is_known = noted[:-1] == signature
-        digests[name] = noted[-1] if is_known else _hash_file(folder / name)
-        if is_known or now - status.st_ctime_ns > _SETTLING_NS:
-            settled[name] = [*signature, digests[name]]
+    before, settled, digests = read_notes(notes), {}, {}
+    for batch in cut_batches(names):
+        now, statuses = time.time_ns(), {name: (folder / name).stat() for name in batch}
+        new = [name for name in batch if before.get(name, [])[:-1] != _sign(statuses[name])]
+        results = map_in_threads(_hash_file, [folder / name for name in new])
+        hashed = dict(zip(new, results, strict=True))
+        for name, status in statuses.items():
+            digests[name] = hashed.get(name) or before[name][-1]
+            if name not in hashed or now - status.st_ctime_ns > _SETTLING_NS:
+                settled[name] = [*_sign(status), digests[name]]
+        if new and report is not None:
+            report(100 * len(digests) // len(names), 100)  # The number of files stays here.
     if settled != before:
         atomic.replace_file(notes, json.dumps(settled))
     return digests
@@ -42,10 +51,10 @@ def _sign(status: os.stat_result) -> list[int]:
     return [status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino]
 
 
-def _read_notes(notes: Path) -> dict[str, list[Any]]:
+def read_notes(notes: Path) -> dict[str, list[Any]]:
     try:
         return {name: list(one) for name, one in json.loads(notes.read_bytes()).items()}
-    except (FileNotFoundError, ValueError, TypeError, AttributeError):  # All are hashed again.
+    except (FileNotFoundError, ValueError, TypeError, AttributeError):  # All are read again.
         return {}
 
 

@@ -11,7 +11,6 @@ from blake3 import blake3
 
 from fedtrain.errors import TryAgain
 from fedtrain.recipes.data.column_report import quote_name
-from fedtrain.recipes.data.file_digests import hash_files
 from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord
 
 EXTENSIONS = (".jpg", ".jpeg", ".jfif", ".png", ".webp", ".tif", ".tiff")
@@ -44,6 +43,7 @@ class Image:
         size: Its width and height when it is upright.
         file, start, length: Where its bytes are, unless it still has them in `data`.
         tokens: How many of the model's image tokens stand for it.
+        trims: Whether outliers are ignored when more than 8 bits are scaled, unlike in 0.6.0.
     """
 
     digest: str
@@ -55,6 +55,7 @@ class Image:
     start: int = field(default=0, compare=False)
     length: int = field(default=0, compare=False)
     tokens: int = field(default=0, compare=False)
+    trims: bool = field(default=True, compare=False)
 
     def read_bytes(self) -> bytes:
         """Raises TryAgain (DataChanged) if the file is no longer the one that was read."""
@@ -87,26 +88,6 @@ def pack_images(images: Sequence[Image], store: BinaryIO) -> list[int]:
 def unpack_images(numbers: Sequence[int], store: Path) -> list[Image]:
     described = json.loads(bytes(numbers))
     return [Image(**one | {"file": one["file"] or str(store)}) for one in described]
-
-
-def hash_folder(folder: Path, notes: Path) -> str:
-    """A digest of all images that records may name, so that a changed one renews the cache.
-
-    Raises OSError, which names no image.
-    """
-    names, links = [], {}
-    for parent, folders, files in os.walk(folder):
-        for path in (Path(parent, name) for name in (*folders, *files)):
-            name = path.relative_to(folder).as_posix()
-            if path.is_symlink():
-                links[name] = os.readlink(path)
-            elif path.suffix.lower() in EXTENSIONS and path.is_file() and os.access(path, os.R_OK):
-                names.append(name)
-    try:
-        state = [str(folder.resolve()), hash_files(folder, names, notes), links]
-    except OSError as error:
-        raise OSError(error.errno, f"an image in it: {error.strerror}") from None
-    return hash_bytes(json.dumps(state, sort_keys=True).encode())
 
 
 class SharedImages(Generic[Place]):

@@ -31,6 +31,7 @@ from fedtrain.contract import DataFacts, Note, find_facts
 from fedtrain.errors import FedtrainError, TryAgain
 from fedtrain.files.publication import sync_folder
 from fedtrain.recipes.data.compression import is_compressed
+from fedtrain.recipes.data.file_digests import ReportProgress
 from fedtrain.recipes.data.json_files import JsonValue
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
 from fedtrain.recipes.data.remedies import is_warning
@@ -45,9 +46,6 @@ _COMPRESSION = 3
 """About how much larger a text is than its compressed file."""
 _REPORT_SECONDS = 1.0
 _END_FILE, _TALLY_FILE = "end.json", "tally.pickle"
-
-ReportProgress = Callable[[int, int], None]
-"""Takes the number of pieces that are done, and an estimate of all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +90,12 @@ def group_files(folder: Path, names: Sequence[str], *, is_single: bool) -> list[
 
 
 class Corpus:
-    """The `groups` of the files that the field `source` names, each with its folder."""
+    """The `groups` of the files that the field `source` names, each with its folder.
+
+    Args:
+        records: Their number, if they have images. Those take most of the time, so the progress
+            counts records instead of pieces, and the encoder's threads replace the workers.
+    """
 
     def __init__(
         self,
@@ -100,17 +103,21 @@ class Corpus:
         source: str,
         groups: Sequence[Group],
         entries: Sequence[Path],
+        records: int | None = None,
     ) -> None:
         self._tokenizing, self._source = tokenizing, source
         self._entries = list(zip(entries, groups, strict=True))
         self._limit = math.inf if tokenizing.needs_single_pass else PIECE_BYTES
         self._reported_at = -math.inf
+        self._records, self._records_read = records, dict[Path, int]()
 
     def tokenize(self, report: ReportProgress, workers: int | None = None) -> None:
         """Return once all pieces are done, by this process, its `workers` or other processes.
 
         By default, the ranks of a node share its cores.
         """
+        if self._records:
+            workers = 1
         done, total = self._count_pieces()
         ranks = int(os.environ.get("LOCAL_WORLD_SIZE", "1"))
         count = max(1, min(workers or count_usable_cpus() // ranks, total - done))
@@ -121,9 +128,13 @@ class Corpus:
             return len(self._entries) * (rank * count + worker) // (world * count)
 
         def report_progress() -> None:
-            if total > 1 and time.monotonic() - self._reported_at >= _REPORT_SECONDS:
+            if time.monotonic() - self._reported_at < _REPORT_SECONDS:
+                return
+            if self._records:  # In percent, because their number may have to stay here.
+                report(100 * sum(self._records_read.values()) // self._records, 100)
+            elif total > 1:
                 report(*self._count_pieces())
-                self._reported_at = time.monotonic()
+            self._reported_at = time.monotonic()
 
         with _fork_helpers(self._help, [find_start(worker) for worker in range(1, count)]):
             self._work(find_start(0), report_progress, waits=False)
@@ -173,6 +184,8 @@ class Corpus:
     ) -> None:
         notes: list[str] = []
         records = self._tokenizing.read(group.names, notes)
+        if self._records:
+            records = self._count_records(entry, records, after_piece)
         if self._limit == math.inf:  # Whoever does not write the only piece need not read it.
             with _lock(entry / "0", waits=True):
                 if _list_pieces(entry) is None or not (entry / "0").is_dir():
@@ -189,6 +202,14 @@ class Corpus:
             after_piece()
         group.check_unchanged()
         _note_end(entry, count, notes)
+
+    def _count_records(
+        self, entry: Path, records: Iterator[tuple[str, Record]], report: Callable[[], None]
+    ) -> Iterator[tuple[str, Record]]:
+        for count, record in enumerate(records, 1):
+            yield record
+            self._records_read[entry] = count
+            report()
 
     def _write_piece(
         self, piece: Path, group: Group, records: Iterator[tuple[str, Record]]

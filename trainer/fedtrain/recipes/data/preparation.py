@@ -20,13 +20,13 @@ from fedtrain.recipes.data.copies import describe_copies
 from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.file_digests import ALGORITHM, hash_files
 from fedtrain.recipes.data.files import find_files
-from fedtrain.recipes.data.images import hash_folder
+from fedtrain.recipes.data.named_images import NamedImages, hash_named_images
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
 from fedtrain.recipes.data.pieces import PIECE_BYTES, Corpus, Group, group_files
 from fedtrain.recipes.data.record_types import Location, unreadable_error
 from fedtrain.recipes.data.remedies import mark_warning
-from fedtrain.recipes.data.tally import Log, Report, Tally
+from fedtrain.recipes.data.tally import Log, Report
 from fedtrain.recipes.data.tokenizing import FILES, HOLD_OUT, TEST_FILES, TokenizePass
 from fedtrain.supervisor.progress import tracker
 
@@ -39,6 +39,7 @@ class Split:
         files: The data files from which the records were read.
         stems: Where the pieces are in the cache.
         has_columns: As in `Tally`.
+        lacks_images: Whether the recipe reads images, but no record of the files has one.
     """
 
     records: TokenDataset
@@ -46,6 +47,7 @@ class Split:
     files: TrainedFiles = field(compare=False)
     stems: Sequence[Path] = field(compare=False)
     has_columns: bool = field(compare=False)
+    lacks_images: bool = field(compare=False)
 
     def count_people(self) -> int | None:
         """The number of people with a record, or None if some record's person is not known."""
@@ -145,16 +147,20 @@ def _prepare(
             groups = group_files(folder, names, is_single=tokenizing.needs_single_pass)
 
         digests: dict[str, str] = {}
+        images: NamedImages | None = None
 
         def name_entries() -> list[str]:
+            nonlocal images
             with _reading(folder):
                 digests.update(hash_files(folder, names, home / "digests.json"))
-                images = hash_folder(folder, home / "images.json") if reads_images else ""
-            return [_name_entry(settings + images, group.names, digests) for group in groups]
+                by_key = {_name_entry(settings, group.names, digests): group for group in groups}
+                if reads_images:
+                    images = hash_named_images(tokenizing, by_key, home, tracker.report)
+            return images.keys if images else list(by_key)
 
         report = Report(source, len(names), options, encoder, tokenizing.columns)
         entries = stack.enter_context(open_entries(home, name_entries))
-        corpus = Corpus(tokenizing, source, groups, entries)
+        corpus = Corpus(tokenizing, source, groups, entries, images.records if images else None)
         corpus.tokenize(tracker.report, workers)
         pieces = {}
         for piece, tally in corpus.list_pieces():
@@ -163,8 +169,10 @@ def _prepare(
         logged, quoted = report.conclude(corpus.list_notes(), tell_owner)
         lines.extend(logged)
         quotes.extend(quoted)
-        read = _list_files(folder, groups, digests)
-        kept, held = (_open_split(pieces, name, report.total, read) for name in ("kept", "held"))
+        read = TrainedFiles.from_files(
+            _list_files(folder, groups, digests), images.digest if images else None
+        )
+        kept, held = (_open_split(pieces, name, report, read) for name in ("kept", "held"))
         return kept, held
 
     is_first_rank = os.environ.get("RANK", "0") == "0"
@@ -206,22 +214,25 @@ def _name_entry(settings: str, names: Sequence[str], digests: Mapping[str, str])
     return blake3(json.dumps([settings, PIECE_BYTES, files]).encode()).hexdigest(16)
 
 
-def _list_files(folder: Path, groups: Sequence[Group], digests: Mapping[str, str]) -> TrainedFiles:
+def _list_files(
+    folder: Path, groups: Sequence[Group], digests: Mapping[str, str]
+) -> list[DataFile]:
     files = []
     for group in groups:
         for name in group.names:
             size, _ = group.stamps[folder / name]
             files.append(DataFile(name=name, size=size, digest=f"{ALGORITHM}:{digests[name]}"))
-    return TrainedFiles.from_files(files)
+    return files
 
 
 def _open_split(
-    pieces: Mapping[Path, Mapping[str, int]], name: str, total: Tally, files: TrainedFiles
+    pieces: Mapping[Path, Mapping[str, int]], name: str, report: Report, files: TrainedFiles
 ) -> Split:
-    stems = [piece / name for piece in pieces]
+    total, stems = report.total, [piece / name for piece in pieces]
     if len(stems) == 1:
         records = TokenDataset(stems[0])
     else:
         records = PiecedDataset(stems, [stored[name] for stored in pieces.values()])
     records.longest = total.longest if name == "kept" else None
-    return Split(records, total.counts.skipped.total(), files, stems, total.has_columns)
+    skipped = total.counts.skipped.total()
+    return Split(records, skipped, files, stems, total.has_columns, report.lacks_images)

@@ -122,6 +122,10 @@ class Reader(ABC, Generic[S, Example]):
         """The records of a file. `notes` gets what the log should say about it."""
         return self.files.read(path, columns, location, notes)
 
+    def list_image_names(self, record: Record, columns: Columns) -> Sequence[str]:
+        """The paths of the images that `read` would open for a record. This opens none."""
+        return ()
+
     def has_sentences(self, path: Path) -> bool:
         """Whether the top of a file shows that its records are sentences, with no person column."""
         return False

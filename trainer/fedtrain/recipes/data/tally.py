@@ -62,6 +62,10 @@ class Report:
         self.total = Tally(counts=Counts(source, files), quoting=Counts(source, files))
         self.total.has_columns = False
 
+    @property
+    def lacks_images(self) -> bool:
+        return bool(self._encoder.reader.image_roles) and not self.total.counts.images
+
     def add(self, tally: Tally) -> None:
         total = self.total
         total.counts.merge(tally.counts)
@@ -101,7 +105,7 @@ class Report:
             lines.append(f"and {len(notes) - MAX_NOTES} more notes like these")
         if options.for_owner and options.counts_without_ids:
             lines += self._columns.warn_of_unused_ids()
-        if self._encoder.reader.image_roles and not counts.images:
+        if self.lacks_images:
             remedy = "if they are in a column, name it in recipe.data.columns.images"
             lines.append(warn(self._source, f"no record has an image; {remedy}"))
         if options.hold_out and not counts.held_out:

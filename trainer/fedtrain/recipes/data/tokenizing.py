@@ -47,15 +47,15 @@ class _Encoded:
 
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, encoder: Encoder[Any, Any]) -> None:
-        self._folder, self._options, self._encoder = folder, options, encoder
-        self._reader = encoder.reader
-        self.columns = self._reader.create_columns()
+        self.folder, self._options, self._encoder = folder, options, encoder
+        self.reader = encoder.reader
+        self.columns = self.reader.create_columns()
 
     def describe(self) -> str:
         """Return everything besides the files that decides the result."""
         chosen = vars(self._options) | {"columns": dict(self._options.columns), "files": None}
         del chosen["skips_unreadable"]  # It changes no token, and older caches stay valid.
-        reader = type(self._reader).__name__  # An older training has a reader of its own.
+        reader = type(self.reader).__name__  # An older training has a reader of its own.
         return json.dumps([VERSION, chosen, reader, self._encoder.describe()], sort_keys=True)
 
     @property
@@ -63,14 +63,14 @@ class TokenizePass:
         """Whether people are numbered, or labels or images are compared, across all records."""
         options = self._options
         has_people = options.one_record_per_patient or "patient" in options.columns
-        splits_images = bool(options.hold_out and self._reader.image_roles)
-        return has_people or options.private or splits_images or bool(self._reader.label_names)
+        splits_images = bool(options.hold_out and self.reader.image_roles)
+        return has_people or options.private or splits_images or bool(self.reader.label_names)
 
     def read(self, names: Sequence[str], notes: list[str]) -> Iterator[tuple[str, Record]]:
         """Each record with the name of its file. `notes` gets what the log should say of those."""
         for name in names:
-            path = self._folder / name
-            for record in self._reader.read_file(path, self.columns, Location(name), notes):
+            path = self.folder / name
+            for record in self.reader.read_file(path, self.columns, Location(name), notes):
                 yield name, record
 
     def write(
@@ -83,7 +83,7 @@ class TokenizePass:
         tally = Tally(counts=Counts(source, len(names)), quoting=Counts(source, len(names)))
         tally.has_columns = False
         known, unknown = people.People(names), UnknownLabels()
-        report = ColumnReport(self.columns, self._reader.advise, for_owner=self._options.for_owner)
+        report = ColumnReport(self.columns, self.reader.advise, for_owner=self._options.for_owner)
         contents = ContentReport(source, self._encoder)
         sides = SharedImages[bool]()
         with (
@@ -93,7 +93,7 @@ class TokenizePass:
             write_hashes(piece / "held") as note_held,
             write_places(piece / "kept") as place_kept,
         ):
-            for name, record in records:
+            for name, record in self._encoder.read_ahead(records, self.columns):
                 report.add(record)
                 tally.has_columns |= not isinstance(record.values, UnusableRecord)
                 found = self._try_to_encode(record)
@@ -123,7 +123,7 @@ class TokenizePass:
                     tally.counts.remark(record.location, [_HAS_UNREAD])
         tally.shapes = report.shapes
         tally.tokens, tally.unknown_tokens = contents.tokens, contents.unknown
-        lost = contents.list_lost(unknown.guess_meanings(self._reader.label_names))
+        lost = contents.list_lost(unknown.guess_meanings(self.reader.label_names))
         quotes = list(unknown.describe())
         if lost:
             quotes.append(warn(source, f"only skipped records have {join_first(lost)}"))

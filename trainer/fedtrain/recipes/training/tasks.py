@@ -5,6 +5,8 @@ from dataclasses import replace
 from typing import Any
 
 import fedtrain
+from fedtrain.contract import NO_IMAGES
+from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
 from fedtrain.participant.round import Round
 from fedtrain.recipes.data import Split
@@ -16,6 +18,7 @@ from fedtrain.recipes.training.privacy_unit import check_unit
 from fedtrain.recipes.training.private import PrivateLoop
 from fedtrain.recipes.training.private_data import publish_files
 from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.supervisor import task_warnings
 
 
 class Tasks(ABC):
@@ -83,6 +86,8 @@ class OrdinaryTasks(Tasks):
         split = self._records.read_training()
         if not split.records:
             raise DataError("NoSamples", "recipe.data.files have no usable record to train on")
+        if split.lacks_images and not self._recipe.context.has_budget and get_rank() == 0:
+            task_warnings.leave(NO_IMAGES)
         return split
 
     def _measure(self, tests: Split) -> dict[str, Any]:

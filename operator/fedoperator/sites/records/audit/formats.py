@@ -28,7 +28,7 @@ SHEET_HEADS = (
 _LEFT_OUT_OF_TABLE = frozenset(
     {*CSV_HEADS, "allow", "give", "leaves", "scripts", "command", "model", "attempt", "receipt"}
     | {"files", "steps", "parameters", "budget", "protection", "holders", "shown", "asked"}
-    | {"dataFiles", "fileCount", "fileBytes", "listedIn"}
+    | {"dataFiles", "fileCount", "fileBytes", "listedIn", "imagesDigest"}
 )
 _DIGEST_DIGITS = 12
 _DETAILS_LIMIT = 200
@@ -107,14 +107,16 @@ def _list_details(entry: Entry) -> Iterator[str]:
 
 def _list_files(entry: Entry) -> Iterator[str]:
     yield pluralize(uploads.read_count(entry, "fileCount"), "file")
+    if "imagesDigest" in entry:
+        yield f"images {_shorten_digest(entry, 'imagesDigest')}"
     if "listedIn" in entry:
         yield f"as in entry {entry['listedIn']}"
     for file in trained_files.list_files(entry):
         yield f"{file.get('name')} ({file.get('size')} bytes, {_shorten_digest(file)})"
 
 
-def _shorten_digest(owner: Entry) -> str:
-    return str(owner.get("digest", "")).split(":", 1)[-1][:_DIGEST_DIGITS]
+def _shorten_digest(owner: Entry, key: str = "digest") -> str:
+    return str(owner.get(key, "")).split(":", 1)[-1][:_DIGEST_DIGITS]
 
 
 def _look_up(value: object, *path: str) -> object:

@@ -102,6 +102,8 @@ def _describe_files(entry: Entry) -> str:
         return "The task's list of the files that it trained on could not be read."
     count, size = read_count(entry, "fileCount"), format_bytes(read_count(entry, "fileBytes"))
     used = f"Trained on {pluralize(count, 'file')} ({size})"
+    if "imagesDigest" in entry:
+        used += " and the images that the records name"
     if "listedIn" in entry:
         return f"{used}, unchanged since entry {read_count(entry, 'listedIn')}."
     return f"{used}."

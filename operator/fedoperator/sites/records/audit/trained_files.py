@@ -1,7 +1,8 @@
 """Records the data files that a task has trained on, as the task has reported them.
 
 Each task gets an entry, but only one whose files differ from those of the participant's last task
-lists them, in `dataFiles`. The others have the number of that entry, in `listedIn`.
+lists them, in `dataFiles`. The others have the number of that entry, in `listedIn`. The
+images that records name are never listed, but each entry has their `imagesDigest`.
 """
 
 import dataclasses
@@ -21,8 +22,11 @@ def record(root: Path, task: Mapping[str, object], files: TrainedFiles) -> None:
     task: The entry's `training`, `uid`, `participant`, `role`, `round` and `attempt`.
     """
     entry = {**task, "digest": files.digest, "fileCount": files.count, "fileBytes": files.size}
+    if files.images is not None:
+        entry["imagesDigest"] = files.images
     last = _find_last(root, task["uid"], task["participant"])
-    if last is None or last.get("digest") != files.digest:
+    digests = files.digest, files.images
+    if last is None or (last.get("digest"), last.get("imagesDigest")) != digests:
         log.append(root, EVENT, entry | {"dataFiles": list(map(dataclasses.asdict, files.listed))})
     elif not entry.items() <= last.items():
         log.append(root, EVENT, entry | {"listedIn": last.get("listedIn", last["number"])})

@@ -2,18 +2,21 @@
 
 import itertools
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from fedtrain.recipes.data import Encoded, remedies
 from fedtrain.recipes.data.column_report import quote_name
+from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.images import Image
-from fedtrain.recipes.data.record_types import UnusableRecord
+from fedtrain.recipes.data.record_types import Record, UnusableRecord
+from fedtrain.recipes.data.threads import cut_batches
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.images.decoding import load_pixels
 from fedtrain.recipes.sft.images.processor import Processor
+from fedtrain.recipes.sft.images.reader import ImageReader
 from fedtrain.recipes.sft.reader import ExampleReader
 from fedtrain.recipes.sft.template import ChatTemplate
 from fedtrain.recipes.sft.tokens import ChatTokenizer
@@ -52,6 +55,14 @@ class ImageEncoder(ExampleEncoder):
 
     def describe(self) -> object:
         return [super().describe(), self._processor.describe()]
+
+    def read_ahead(
+        self, records: Iterable[tuple[str, Record]], columns: Columns
+    ) -> Iterator[tuple[str, Record]]:
+        assert isinstance(self.reader, ImageReader)
+        for batch in cut_batches(records):
+            # The processor remembers what it has found out about each size.
+            yield from self.reader.open_ahead(batch, columns, self._processor.expand)
 
     def encode(self, example: Example) -> Encoded:
         assert not isinstance(example, str), "no shape has plain text"

@@ -1,4 +1,4 @@
-"""Loads the pixels of each micro-batch in a thread, shortly before the model needs them."""
+"""Loads the pixels of each micro-batch in threads, shortly before the model needs them."""
 
 import itertools
 from collections import deque
@@ -16,8 +16,8 @@ from fedtrain.recipes.sft.images.processor import Processor
 from fedtrain.recipes.sft.objective import LanguageModel, NextTokenObjective
 from fedtrain.recipes.training.batches import Batch, Record, order_rows
 
-_AHEAD = 2
-"""How many micro-batches may have their pixels in memory before their turn."""
+_AHEAD = 4
+"""How many micro-batches may have their pixels in memory before their turn. Each has a thread."""
 
 _Rows = tuple[tuple[Image, ...], ...]
 
@@ -41,7 +41,7 @@ class ImageObjective(NextTokenObjective):
     def __init__(self, recipe: _VisionModel) -> None:
         super().__init__(recipe)
         self._processor = recipe.processor
-        self._thread, self._upcoming = ThreadPoolExecutor(1), deque[_Upcoming]()
+        self._threads, self._upcoming = ThreadPoolExecutor(_AHEAD), deque[_Upcoming]()
 
     def collate(self, records: Iterable[Record]) -> Batch:
         records = list(records)
@@ -85,7 +85,7 @@ class ImageObjective(NextTokenObjective):
     def _start_loading(self) -> None:
         for upcoming in itertools.islice(self._upcoming, _AHEAD):
             if upcoming.pixels is None:
-                upcoming.pixels = self._thread.submit(self._processor.load, upcoming.rows)
+                upcoming.pixels = self._threads.submit(self._processor.load, upcoming.rows)
 
 
 def _list_rows(part: Batch) -> _Rows:
