@@ -17,10 +17,12 @@ import transformers
 from fedtrain.errors import DataError, TryAgain
 from fedtrain.recipes import data
 from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.legacy import restore_behavior
 from fedtrain.recipes.sft.images.decoding import decode, load_pixels
 from fedtrain.recipes.sft.images.encoder import ImageEncoder
 from fedtrain.recipes.sft.images.processor import Processor
 from fedtrain.recipes.sft.images.reader import ImageReader
+from fedtrain.recipes.sft.images.recipe import ImageSFT
 from fedtrain.recipes.sft.settings import SFTSettings
 from tests.support.recipes.images import draw, save_vision_model, write_records
 from tests.support.recipes.parts import an_sft_encoder
@@ -103,6 +105,7 @@ class Folder:
 
     def __init__(self, root, model):
         self.path, self._cache, self._model = root / "data", root / "cache", model
+        self.reader_class = ImageReader
         draw(self.path / "a.png", "r")
         draw(self.path / "b.png", "b")
 
@@ -111,7 +114,7 @@ class Folder:
             write_records(self.path / name, records)
         processor, tokenizer = self._model
         options = DataOptions(**{"files": (name,)} | options)
-        reader = ImageReader(options, SFTSettings.create(images=True))
+        reader = self.reader_class(options, SFTSettings.create(images=True))
         self.encoder = ImageEncoder(reader, tokenizer, [tokenizer.eos_token_id], processor)
         self.log, self.told = [], []
         views = {"log": self.log.append, "tell_owner": self.told.append}
@@ -171,6 +174,93 @@ def test_a_record_has_no_image_or_several_in_any_turn(folder):
     names = [[image.name for image in record.get("images", ())] for record in records]
     assert names == [[], ["a.png", "b.png"], ["b.png", "a.png"]]
     assert "used 4 images" in folder.log[0] + "".join(folder.log)
+
+
+def test_an_image_and_a_completion_are_a_whole_record(folder):
+    expected = folder.read(ask("a.png", question="<image>"))
+    assert folder.read({"image": "a.png", "completion": "A"}) == expected
+    (folder.path / "a.csv").write_text("file_name,text\na.png,A\n")
+    columns = {"images": "file_name", "completion": "text"}
+    assert folder.read(name="a.csv", columns=columns) == expected
+    with pytest.raises(DataError, match="expected columns named Frage and text"):
+        folder.read(name="a.csv", columns=columns | {"prompt": "Frage"})
+
+
+NAMED_TWICE = with_parts({"type": "image", "image": "a.png"}) | {"images": ["a.png"]}
+
+
+def test_an_image_that_a_part_and_the_column_name_is_shown_once(folder):
+    assert folder.read(NAMED_TWICE) == folder.read(ask("a.png"))
+    twice = with_parts({"type": "image", "image": "a.png"}, {"type": "image"})
+    assert folder.read(twice | {"images": ["a.png"]}) == folder.read(ask("a.png", "a.png"))
+
+
+def test_the_log_lists_only_columns_that_the_file_has(folder):
+    folder.read(ask("a.png"))
+    assert [line for line in folder.log if line.endswith("columns used: messages, images")]
+
+
+def read_embedded(folder, part):
+    row = with_parts({"type": "image"} | part)
+    row["messages"][1]["content"] = [{"type": "text", "text": "A"}]
+    pq.write_table(pa.Table.from_pylist([row]), folder.path / "a.parquet")
+    return folder.read(name="a.parquet")
+
+
+def test_parquet_may_embed_an_image_in_a_typed_part(folder):
+    saved = save(COLOR.resize((900, 900)), "TIFF")  # larger than a record's text may be
+    (folder.path / "a.tif").write_bytes(saved)
+    expected = folder.read(ask("a.tif"))
+    for part in ({"image": {"bytes": saved, "path": None}}, {"image": saved}, {"bytes": saved}):
+        assert read_embedded(folder, part) == expected
+
+
+def read_marked(folder, values, mark):
+    """The gray levels that the model gets of an image of 16 bits with a mark in its corner."""
+    values = np.array(values, "<u2")
+    values[0, :4] = mark
+    PIL.Image.fromarray(values).save(folder.path / "marked.png")
+    (image,) = folder.read(ask("marked.png"))[0]["images"]
+    return np.asarray(load_pixels(image))[..., 0]
+
+
+def test_a_burned_in_mark_leaves_the_other_gray_levels_alone(folder):
+    gray = np.asarray(GRAY, int)
+    pixels = read_marked(folder, gray * 16, 65535)
+    assert (pixels[1:] == gray[1:]).all()
+    assert pixels[0, 0] == 255
+    assert read_marked(folder, gray * 8, 4095)[1:].max() == 127, "a bright finding stands out"
+    assert set(read_marked(folder, gray * 0, 4095).flat) == {0, 255}
+
+
+def test_a_training_of_0_6_keeps_its_records_and_pixels(folder):
+    folder.reader_class = restore_behavior(ImageSFT, 4).reader_class
+    assert read_marked(folder, np.asarray(GRAY, int) * 16, 65535)[1:].max() == 16
+    assert folder.read(NAMED_TWICE) == folder.read(ask("a.png", "a.png"))
+    assert len(folder.read(*[ask("a.png")] * 30, {"image": "a.png", "completion": "A"})) == 30
+    with pytest.raises(DataError, match="bytes that are not text"):
+        read_embedded(folder, {"image": save(COLOR, "PNG")})
+
+
+def test_paths_start_only_at_the_image_folder(folder):
+    draw(scan := folder.path / "all scans" / "a.png", "b", seed=1)
+    (folder.path / "linked").symlink_to("all scans")
+    folder.read(ask("a.png"))
+    for name in ("all scans", "linked"):
+        assert folder.read(image_folder=name)[0]["images"][0].read_bytes() == scan.read_bytes()
+    with pytest.raises(DataError, match=r"is missing; set recipe\.data\.imageFolder"):
+        folder.read(ask("b.png"), image_folder="all scans")
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("name", ["secret.png", "absent.png"])
+def test_no_image_folder_leads_out_of_the_data_folder(folder, tmp_path, name):
+    draw(secret := tmp_path / "data-other" / "secret.png", "r")
+    (folder.path / "linked").symlink_to(secret.parent)
+    for way in ("../data-other", secret.parent, "linked", "linked/../data-other"):
+        settings = SFTSettings.parse(["--files=a.jsonl", "--images", f"--image-folder={way}"], {})
+        with pytest.raises(DataError, match="is outside of the data folder"):
+            folder.read(ask(name), **vars(DataOptions.from_settings(settings)))
 
 
 def a_png(width, height, bits, color_type, rows):
@@ -247,6 +337,8 @@ def test_no_image_is_read_without_the_setting(folder):
         (ask("a.png", answer="<image>"), {}, "only the user's messages"),
         (ask("a.png", question="<start_of_image>Q"), {}, "the model's own token for images"),
         (ask(question="<image_soft_token>Q"), {}, "the model's own token for images"),
+        ({"images": [], "completion": "A"}, {}, "neither an image nor a prompt"),
+        ({"image": "a.png", "question": "Q", "completion": "A"}, {}, "not see column question"),
         (ask("a.png"), {"max_length": 12}, "maxLength 12 would cut an image"),
         (with_parts({"type": "video", "video": "a.mp4"}), {}, "video and audio are not read"),
     ],

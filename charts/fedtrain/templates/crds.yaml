@@ -3432,6 +3432,14 @@ spec:
                         description: 'Encoding of the text files that have no byte order mark, such
                           as gb18030. Default: UTF-8, UTF-16 or Windows-1252, whichever a file has.
                           At a site, the owner of the data may override it.'
+                      imageFolder:
+                        maxLength: 256
+                        pattern: ^(\.|\.?[^./$\x00][^/$\x00]*)(/(\.|\.?[^./$\x00][^/$\x00]*))*/?$
+                        title: relative path without .. and $
+                        type: string
+                        description: 'Folder at which the paths of images start, relative to the data
+                          folder, which no path or link may leave. Default: the folder of the record''s
+                          file, and then the data folder.'
                       oneRecordPerPatient:
                         type: boolean
                         description: States that each record belongs to a different person, so that
@@ -3483,8 +3491,8 @@ spec:
                     type: integer
                     description: 'Longest side to which the model''s processor scales an image, which
                       decides its numbers of tiles and tokens. For Qwen''s models it limits the area
-                      to the square of this, and a model with a fixed size ignores it. Default: the
-                      processor''s own.'
+                      to the square of this. Gemma, InternVL, LFM2-VL and LLaVA ignore it, as the
+                      log then says. Default: the processor''s own.'
                   steps:
                     maximum: 10000000
                     minimum: 1
@@ -3688,6 +3696,9 @@ spec:
                 - fieldPath: .imageSize
                   messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
                   rule: '!has(self.imageSize) || self.name in [''SFT'']'
+                - fieldPath: .data.imageFolder
+                  messageExpression: '"%s has no such setting; remove it, or use SFT".format([self.name])'
+                  rule: '!has(self.data.imageFolder) || self.name in [''SFT'']'
                 - fieldPath: .labels
                   messageExpression: '"%s has no such setting; remove it, or use TextClassification
                     or TokenClassification".format([self.name])'
@@ -3818,6 +3829,9 @@ spec:
                   message: is needed for imageSize and data.columns.images; set it to true
                   rule: (has(self.images) && self.images) || !(has(self.imageSize) || (has(self.data.columns)
                     && has(self.data.columns.images)))
+                - fieldPath: .images
+                  message: is needed for data.imageFolder; set it to true
+                  rule: (has(self.images) && self.images) || !has(self.data.imageFolder)
                 - fieldPath: .keepActivations
                   message: switches gradientCheckpointing off; remove one of them
                   rule: '!has(self.keepActivations) || !self.keepActivations || !self.gradientCheckpointing'
@@ -4528,6 +4542,12 @@ spec:
                           - macintosh
                           type: string
                           description: Overrides recipe.data.encoding.
+                        imageFolder:
+                          maxLength: 256
+                          pattern: ^(\.|\.?[^./$\x00][^/$\x00]*)(/(\.|\.?[^./$\x00][^/$\x00]*))*/?$
+                          title: relative path without .. and $
+                          type: string
+                          description: Overrides recipe.data.imageFolder.
                         microBatchSize:
                           maximum: 65536
                           minimum: 1
@@ -6989,6 +7009,12 @@ spec:
                 use TextClassification or TokenClassification".format([self.participants.filter(p,
                 !(!has(p.recipe) || !has(p.recipe.labelMap) || self.recipe.name in [''TextClassification'',
                 ''TokenClassification'']))[0].name])'
+              fieldPath: .participants
+            - rule: '!has(self.recipe) || (self.participants.all(p, !has(p.recipe) || !has(p.recipe.imageFolder)
+                || (has(self.recipe.images) && self.recipe.images)))'
+              messageExpression: '"recipe.imageFolder of %s: no images are read; remove it, or set
+                spec.recipe.images".format([self.participants.filter(p, !(!has(p.recipe) || !has(p.recipe.imageFolder)
+                || (has(self.recipe.images) && self.recipe.images)))[0].name])'
               fieldPath: .participants
             - rule: '!has(self.recipe) || (!has(self.adapters) || !has(self.recipe.freezeBase) ||
                 !self.recipe.freezeBase)'

@@ -31,6 +31,15 @@ else:
     RecipeName = Literal[tuple(RECIPES)]
 
 Globs = Annotated[list[Text], Field(min_length=1, max_length=32)]
+_FOLDER_NAME = r"(\.|\.?[^./$\x00][^/$\x00]*)"
+ImageFolder = Annotated[
+    str,
+    Field(
+        max_length=256,
+        pattern=f"^{_FOLDER_NAME}(/{_FOLDER_NAME})*/?$",
+        title="relative path without .. and $",
+    ),
+]
 MicroBatchSize = Annotated[int, Field(ge=1, le=65536, title="number of records")]
 
 
@@ -71,6 +80,10 @@ class RecipeData(Model):
     UTF-16 or Windows-1252, whichever a file has. At a site, the owner of the data may override
     it."""
 
+    image_folder: ImageFolder | None = None
+    """Folder at which the paths of images start, relative to the data folder, which no path or link
+    may leave. Default: the folder of the record's file, and then the data folder."""
+
     one_record_per_patient: bool | None = None
     """States that each record belongs to a different person, so that privacy.budget needs no
     columns.patient. A person with several records is then protected less than epsilon says, unless
@@ -92,6 +105,9 @@ class RecipeOverride(Model):
     encoding: Encoding | None = None
     """Overrides recipe.data.encoding."""
 
+    image_folder: ImageFolder | None = None
+    """Overrides recipe.data.imageFolder."""
+
     micro_batch_size: MicroBatchSize | None = None
     """Overrides recipe.microBatchSize, for example for a GPU with less memory."""
 
@@ -108,7 +124,7 @@ def _refuse_setting(setting: str) -> Rule:
     is_set = "self.packing" if setting == "packing" else f"has(self.{field})"
 
     def check(recipe: Any) -> bool:
-        value = getattr(recipe.data if setting == "labelMap" else recipe, to_snake(setting))
+        value = getattr(recipe if field == setting else recipe.data, to_snake(setting))
         return recipe.name in owners or (not value if setting == "packing" else value is None)
 
     return Rule(
@@ -197,6 +213,12 @@ class Recipe(Model):
             message="is needed for imageSize and data.columns.images; set it to true",
         ),
         Rule(
+            field="images",
+            cel=f"({_HAS_IMAGES}) || !has(self.data.imageFolder)",
+            check=lambda recipe: bool(recipe.images or not recipe.data.image_folder),
+            message="is needed for data.imageFolder; set it to true",
+        ),
+        Rule(
             field="keepActivations",
             cel="!has(self.keepActivations) || !self.keepActivations || "
             "!self.gradientCheckpointing",
@@ -251,8 +273,8 @@ class Recipe(Model):
 
     image_size: Annotated[int, Field(ge=16, le=16384, title="number of pixels")] | None = None
     """Longest side to which the model's processor scales an image, which decides its numbers of
-    tiles and tokens. For Qwen's models it limits the area to the square of this, and a model with a
-    fixed size ignores it. Default: the processor's own."""
+    tiles and tokens. For Qwen's models it limits the area to the square of this. Gemma, InternVL,
+    LFM2-VL and LLaVA ignore it, as the log then says. Default: the processor's own."""
 
     steps: Annotated[int, Field(ge=1, le=10_000_000, title="number of steps")] | None = None
     """Optimizer steps of each participant in each round. Default: one epoch."""
@@ -369,6 +391,7 @@ class Recipe(Model):
         own = {
             "labelMap": merge_label_maps(self.data.label_map, override.label_map),
             "encoding": override.encoding or self.data.encoding,
+            "imageFolder": override.image_folder or self.data.image_folder,
             "microBatchSize": override.micro_batch_size or self.micro_batch_size,
             **dict.fromkeys(_OUTSIDE),
         }

@@ -9,7 +9,6 @@ from fedoperator.api.base import ConditionalRule, Rule, parse_duration
 from fedoperator.api.recipe import find_recipes_with
 from fedoperator.api.recipe_columns import list_column_rules
 from fedoperator.api.strategy import cel_lacks_trait
-from fedtrain.contract import RECIPES
 
 _with_recipe = ConditionalRule("!has(self.recipe) || ({})", lambda spec: spec.recipe is None)
 _with_head_start = ConditionalRule(
@@ -36,7 +35,7 @@ def _cel_has_no_script(trainer: str) -> str:
 
 
 def _check_overrides(field: str, cel: str, check: Callable[[Any, Any], bool], message: str) -> Rule:
-    """A rule for each participant `p` whose recipe has `field`; `check` gets the recipe's name and
+    """A rule for each participant `p` whose recipe has `field`; `check` gets the shared recipe and
     that field. The message names the first participant who breaks it."""
     holds = f"!has(p.recipe) || !has(p.recipe.{field}) || {cel}"
     attribute = to_snake(field)
@@ -44,7 +43,7 @@ def _check_overrides(field: str, cel: str, check: Callable[[Any, Any], bool], me
     def find_offender(spec: Any) -> str | None:
         for one in spec.participants:
             value = getattr(one.recipe, attribute, None)
-            if value is not None and not check(spec.recipe.name, value):
+            if value is not None and not check(spec.recipe, value):
                 return str(one.name)
         return None
 
@@ -58,7 +57,12 @@ def _check_overrides(field: str, cel: str, check: Callable[[Any, Any], bool], me
 
 
 def _apply_to_own_columns(rule: Rule) -> Rule:
-    return _check_overrides("columns", rule.cel, lambda *pair: rule.check(pair), rule.message)
+    return _check_overrides(
+        "columns",
+        rule.cel,
+        lambda recipe, columns: rule.check((recipe.name, columns)),
+        rule.message,
+    )
 
 
 def _has_patient_ids(spec: Any) -> bool:
@@ -138,8 +142,14 @@ RULES = (
     _check_overrides(
         "labelMap",
         f"self.recipe.name in {find_recipes_with('labelMap')}",
-        lambda name, _: "labelMap" in RECIPES[name].settings,
+        lambda recipe, _: "labelMap" in recipe.info.settings,
         f"the recipe has no labels; remove it, or use {' or '.join(find_recipes_with('labelMap'))}",
+    ),
+    _check_overrides(
+        "imageFolder",
+        "(has(self.recipe.images) && self.recipe.images)",
+        lambda recipe, _: bool(recipe.images),
+        "no images are read; remove it, or set spec.recipe.images",
     ),
     _with_recipe(
         "recipe.freezeBase",

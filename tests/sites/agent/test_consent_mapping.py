@@ -225,6 +225,28 @@ def test_the_owners_encoding_replaces_the_trainings_until_it_is_reset(consents, 
         assert f"Encoding {used}" in show_request(consents, offer)
 
 
+def test_an_image_folder_is_named_and_needs_consent_and_a_new_agent(consents) -> None:
+    consents.check(plain := a_recipe("SFT", images=True), NOW)
+    assert (plain.trainer.args, plain.version) == (["--files=a", "--images"], 5)
+    assert consent(consents) == 0
+    assert not list(why_no_consent(consents.check(plain, NOW)))
+
+    offer = a_recipe("SFT", images=True, data={"imageFolder": "scans"})
+    assert offer.version == 6, "an agent of 0.6.0 reads up to 5"
+    assert list(why_no_consent(consents.check(offer, NOW)))
+    assert "start at scans within the data folder" in show_request(consents, offer)
+    assert read_settings("SFT", offer.trainer.args).image_folder == "scans"
+
+
+def test_a_participant_may_have_its_own_image_folder_within_its_data() -> None:
+    spec = recipe.Recipe(name="SFT", images=True, data={"imageFolder": "scans"})
+    own = recipe.RecipeOverride(imageFolder="x/rays")
+    assert spec.build_arguments(own, lora=False) == ["--images", "--image-folder=x/rays"]
+    for outside in ("..", "a/../..", "/scans", "$(HOME)"):
+        with pytest.raises(ValueError, match="imageFolder"):
+            recipe.RecipeOverride(imageFolder=outside)
+
+
 def test_an_encoding_needs_a_recipe_and_an_agent_that_knows_it(consents, capsys) -> None:
     assert consent(consents, "--encoding=gb18030") == 0
     give = consents.check(an_offer(), NOW).consent.spec.give

@@ -46,7 +46,7 @@ class RecipeOption:
         kind: A `count` is a positive integer, and a `number` is a float.
         offer_version: The first version of offers that may have the option, so that older agents
             say that they are too old for it. A new option has one more than the highest of the
-            last release, which is 4.
+            last release, which is 5.
         request: The sentence that tells a site's owner what the setting does, with `{}` for its
             value.
         is_exported: Whether it decides what the model gets of a record, so that an export keeps it
@@ -187,4 +187,4 @@ words in this order, so a new option comes last, or among a row's `own_options`.
 
 def name_field(setting: str) -> str:
     """The path of a setting below `spec.recipe`."""
-    return f"data.{setting}" if setting in ("labelMap", "encoding") else setting
+    return f"data.{setting}" if setting in ("labelMap", "encoding", "imageFolder") else setting

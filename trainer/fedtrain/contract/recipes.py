@@ -295,9 +295,16 @@ RECIPES: Mapping[str, RecipeInfo] = {
                 "--image-size",
                 "count",
                 5,
-                request="It works with images of at most {} pixels on each side.",
+                request="It asks for images of about {} pixels on each side, but some models "
+                "ignore that and see finer details.",
                 is_exported=True,
                 is_reported=True,
+            ),
+            "imageFolder": RecipeOption(
+                "--image-folder",
+                "text",
+                6,
+                request="The paths of those images start at {} within the data folder.",
             ),
             "memorization": RecipeOption(
                 "--memorization",

@@ -404,6 +404,19 @@ OF_RECIPES = (
         ("spec.recipe.images: is needed for imageSize and data.columns.images; set it to true",),
     ),
     Mistake(
+        "a folder for images that are not read",
+        with_recipe(data={"files": ["a"], "imageFolder": "./all scans/"}),
+        ("spec.recipe.images: is needed for data.imageFolder; set it to true",),
+    ),
+    Mistake(
+        "a participant's folder for images that are not read",
+        with_recipe() | participants(DATA | {"recipe": {"imageFolder": "scans"}}, DATA),
+        (
+            "spec.participants: recipe.imageFolder of north: no images are read; remove it, or "
+            "set spec.recipe.images",
+        ),
+    ),
+    Mistake(
         "LoRA's settings without adapters",
         with_recipe(loraAlpha=8),
         (

@@ -67,11 +67,15 @@ class Columns:
         self._mapping = {**mapping, **dict(zip(self.context_roles, context, strict=True))}
         named_images = [role for role in image_roles if role in mapping]
         self.image_roles = named_images or list(image_roles)
+        self.binary_keys: Sequence[str] = ("bytes", "image") if image_roles else ()
+        """The keys within a Parquet cell whose bytes are an image instead of text."""
         self._may_be_absent = [*self.context_roles, *named_images]
         self._further = [*self._may_be_absent, *({"patient"} & set(mapping))]
         self._paths = [normalize_name(name) for name in self._mapping.values() if "." in name]
         named = set(mapping) - {"patient", *image_roles}
         self._shapes = [shape for shape in shapes if named <= set(shape[0])]
+        unread_images = set(image_roles) - set(self.image_roles)
+        self._shapes = [shape for shape in self._shapes if unread_images.isdisjoint(shape[0])]
         if context:
             self._shapes = [s for s in self._shapes if set(s[0]) & set(CONTEXT_FOLLOWS)]
         may_be_long = has_long_texts and any(tuple(s[0]) == ("text",) for s in self._shapes)

@@ -30,6 +30,9 @@ class DataOptions:
         for_owner: Whether only the owner of the data sees the log, which may then quote the files.
         encoding: The encoding of the text files, or None to recognize it.
         skips_unreadable: Whether a closed folder or a dangling link only causes a warning.
+        image_folder: Where the paths of images start, within the data folder.
+        local_image_folder: The same for `init` and `predict`, whose user may name any folder. No
+            setting of a training leads to it.
     """
 
     files: tuple[str, ...]
@@ -44,6 +47,8 @@ class DataOptions:
     for_owner: bool = False
     encoding: str | None = None
     skips_unreadable: bool = False
+    image_folder: str | None = None
+    local_image_folder: str | None = None
 
     def __post_init__(self) -> None:
         if problem := self._find_problem():
@@ -61,6 +66,7 @@ class DataOptions:
             "max_length": settings.max_length,
             "one_record_per_patient": settings.one_record_per_patient,
             "encoding": settings.encoding,
+            "image_folder": getattr(settings, "image_folder", None),  # Only SFT has it.
         }
         return cls(**stated | more)
 

@@ -7,7 +7,7 @@ import itertools
 import math
 import re
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,8 +31,11 @@ ESCAPE = re.compile(r"_x(00[01][0-9A-Fa-f])_")  # how Excel stores control chara
 ERROR_CELL = "\0error"
 
 
-def stringify(value: object) -> object:
-    """Return a value with text in place of its numbers, dates and bytes, and with folded keys."""
+def stringify(value: object, binary_keys: Collection[str] = ()) -> object:
+    """Return a value with text in place of its numbers, dates and bytes, and with folded keys.
+
+    Bytes stay as they are under one of `binary_keys`.
+    """
     match value:
         case bool():
             return str(value).lower()
@@ -47,9 +50,13 @@ def stringify(value: object) -> object:
         case bytes():
             return value.decode(errors="surrogateescape")
         case list():
-            return [stringify(item) for item in value]
+            return [stringify(item, binary_keys) for item in value]
         case dict():
-            return {normalize_name(key): stringify(item) for key, item in value.items()}
+            members = {}
+            for key, item in value.items():
+                is_binary = key in binary_keys and isinstance(item, bytes)
+                members[normalize_name(key)] = item if is_binary else stringify(item, binary_keys)
+            return members
     return value
 
 
@@ -72,7 +79,7 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
             is_export = columns.is_export(header)
             pick = partial(_pick_export, columns) if is_export else partial(_pick, columns, names)
             wanted = None if columns.whole_rows or is_export else list(set(names.values()))
-            size = 4 if names.keys() & {*columns.image_roles} else 64
+            size = 4 if columns.image_roles else 64
             batches = file.iter_batches(size, columns=wanted, use_threads=False)
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
                 values = row if isinstance(row, UnusableRecord) else try_record(pick, row)
@@ -91,8 +98,13 @@ def _name_embedded(cell: object) -> object:
     """A cell without the bytes of the files that `datasets` has embedded in it."""
     if isinstance(cell, list):
         return list(map(_name_embedded, cell))
-    is_file = isinstance(cell, dict) and cell.keys() == {"bytes", "path"}
-    return cell["path"] if isinstance(cell, dict) and is_file else cell
+    if not isinstance(cell, dict):
+        return cell
+    if cell.keys() == {"bytes", "path"}:
+        return cell["path"]
+    if cell.get("type") == "image":
+        cell = {key: item for key, item in cell.items() if not isinstance(item, bytes)}
+    return {key: _name_embedded(item) for key, item in cell.items()}
 
 
 def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
@@ -111,7 +123,11 @@ def _pick(
     columns: Columns, names: Mapping[str, str], row: Mapping[str, object]
 ) -> dict[str, object]:
     images = {role: row[name] for role, name in names.items() if role in columns.image_roles}
-    texts = {role: stringify(row[name]) for role, name in names.items() if role not in images}
+    texts = {
+        role: stringify(row[name], columns.binary_keys)
+        for role, name in names.items()
+        if role not in images
+    }
     return _limit_size(texts, columns) | images
 
 
@@ -122,7 +138,8 @@ def _limit_size(values: dict[str, object], columns: Columns) -> dict[str, object
 
 
 def _pick_export(columns: Columns, row: Mapping[str, object]) -> dict[str, object]:
-    values, _ = columns.pick_row(list(row), [stringify(cell) for cell in row.values()])
+    cells = [stringify(cell, columns.binary_keys) for cell in row.values()]
+    values, _ = columns.pick_row(list(row), cells)
     return _limit_size(values, columns)
 
 

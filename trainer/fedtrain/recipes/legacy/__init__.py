@@ -30,4 +30,8 @@ def restore_behavior(kind: type[Recipe[Any]], reading: int) -> type[Recipe[Any]]
     for number, release in _RELEASES.items():
         if reading <= number:
             parts |= release.COMMON_PARTS | release.PARTS.get(recipe, {})
+    if kind.reader_class.image_roles and reading == _FIRST_WITH_IMAGES:
+        from fedtrain.recipes.legacy.v0_6_images import Images06
+
+        parts["reader_class"] = Images06
     return type(kind.__name__, (kind,), parts)

@@ -17,4 +17,5 @@ class SFTSettings(Settings):
     cache_prefix: bool
     images: bool
     image_size: int | None
+    image_folder: str | None
     memorization: int | None

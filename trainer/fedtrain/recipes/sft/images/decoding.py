@@ -1,16 +1,16 @@
-"""Finds the file of an image within the data folder, and decodes it as a person would see it."""
+"""Opens an image, and decodes it as a person would see it."""
 
 import base64
 import binascii
 import io
 import warnings
-from pathlib import Path
-from unicodedata import normalize
 
 import numpy as np
 import PIL.Image
+from numpy.typing import NDArray
 from PIL import ImageFile, ImageOps
 
+from fedtrain.recipes.data.image_paths import ImagePaths
 from fedtrain.recipes.data.images import (
     AUDIO,
     DICOM,
@@ -31,31 +31,23 @@ _OTHER_MEDIA = {
     **dict.fromkeys(VIDEO, "is a video, which is not read"),
     **dict.fromkeys(AUDIO, "is audio, which is not read"),
 }
+_SAMPLED_PIXELS = 250_000
 _PHOTOMETRIC, _WHITE_IS_ZERO = 262, 0
 _UNKNOWN = "is not a JPEG, PNG, WebP or TIFF file"
 
 
-def open_named(name: str, beside: Path, folder: Path) -> Image:
-    """The image that a record names. Raises BadImage.
-
-    Args:
-        beside: The folder of the record's file, which is tried before the data `folder`.
-    """
+def open_named(name: str, paths: ImagePaths) -> Image:
+    """The image that a record names. Raises BadImage."""
     if name.startswith("data:"):
         return open_embedded("in a data URL", _decode_url(name))
     if "://" in name:
         raise BadImage(name, "is a URL; nothing is fetched, so save it in the data folder")
-    written = name.replace("\\", "/")  # as Windows writes it
-    # A copy from macOS may spell an accent in another way than the record does.
-    forms = dict.fromkeys([written, normalize("NFC", written), normalize("NFD", written)])
+    path = paths.find(name)
     try:
-        path = _find_file(
-            name, [root / form for root in (beside, folder) for form in forms], folder
-        )
         if path.stat().st_size > MAX_BYTES:
             raise BadImage(name, f"has more than {MAX_BYTES // 2**20} MiB")
         data = path.read_bytes()
-    except (OSError, RuntimeError) as error:  # Python has the latter for a loop of links.
+    except OSError as error:
         raise BadImage(name, f"cannot be read ({type(error).__name__})") from None
     if path.suffix.lower() not in EXTENSIONS:
         raise BadImage(name, _OTHER_MEDIA.get(path.suffix.lower()) or _name_format(data))
@@ -65,19 +57,6 @@ def open_named(name: str, beside: Path, folder: Path) -> Image:
 def open_embedded(name: str, data: bytes) -> Image:
     """Raises BadImage."""
     return _describe(name, data, embedded=data)
-
-
-def _find_file(name: str, candidates: list[Path], folder: Path) -> Path:
-    """Nothing is even looked at outside of `folder`, so that no message tells what is there."""
-    inside = [
-        path for path in map(Path.resolve, candidates) if path.is_relative_to(folder.resolve())
-    ]
-    if not inside:
-        raise BadImage(name, "is outside of the data folder, by its path or by a link")
-    for path in inside:
-        if path.is_file():
-            return path
-    raise BadImage(name, "is missing; a path starts at its record's file, or at the data folder")
 
 
 def _decode_url(url: str) -> bytes:
@@ -91,7 +70,7 @@ def _describe(
     name: str, data: bytes, *, embedded: bytes | None = None, file: str = "", length: int = 0
 ) -> Image:
     """Decodes the whole image once, so that a damaged one is found before the first step."""
-    pixels, extension = decode(name, data)
+    pixels, extension = decode(name, data, trims=False)
     return Image(
         digest=hash_bytes(data),
         name=name,
@@ -108,21 +87,22 @@ def _name_format(data: bytes) -> str:
 
 
 def load_pixels(image: Image) -> PIL.Image.Image:
-    return decode(image.name, image.read_bytes())[0]
+    return decode(image.name, image.read_bytes(), trims=image.trims)[0]
 
 
-def decode(name: str, data: bytes) -> tuple[PIL.Image.Image, str]:
+def decode(name: str, data: bytes, *, trims: bool = True) -> tuple[PIL.Image.Image, str]:
     """The upright image in RGB, and the extension of its format. Raises BadImage."""
     too_large = BadImage(name, f"has more than {MAX_PIXELS:,} pixels; scale it down")
+    # Pillow warns of odd metadata and of the size, and `catch_warnings` is not safe in threads.
+    warnings.filterwarnings("ignore", module=r"PIL\.")
     try:
-        with warnings.catch_warnings(action="ignore"):  # on odd metadata, and on the size
-            # Opening reads only the header.
-            opened = PIL.Image.open(io.BytesIO(data), formats=["JPEG", "PNG", "WEBP", "TIFF"])
-            if opened.width * opened.height > MAX_PIXELS:
-                raise too_large
-            if opened.format != "MPO" and getattr(opened, "n_frames", 1) > 1:
-                raise BadImage(name, "has several pages or frames; save each as a file of its own")
-            return _convert(name, opened), _FORMATS[opened.format or ""]
+        # Opening reads only the header.
+        opened = PIL.Image.open(io.BytesIO(data), formats=["JPEG", "PNG", "WEBP", "TIFF"])
+        if opened.width * opened.height > MAX_PIXELS:
+            raise too_large
+        if opened.format != "MPO" and getattr(opened, "n_frames", 1) > 1:
+            raise BadImage(name, "has several pages or frames; save each as a file of its own")
+        return _convert(name, opened, trims=trims), _FORMATS[opened.format or ""]
     except PIL.Image.DecompressionBombError:
         raise too_large from None
     except PIL.UnidentifiedImageError:
@@ -131,11 +111,11 @@ def decode(name: str, data: bytes) -> tuple[PIL.Image.Image, str]:
         raise BadImage(name, "is damaged or cut short") from None
 
 
-def _convert(name: str, opened: ImageFile.ImageFile) -> PIL.Image.Image:
+def _convert(name: str, opened: ImageFile.ImageFile, *, trims: bool) -> PIL.Image.Image:
     is_deep = any(";16" in str(tile.args) for tile in opened.tile)  # Decoding forgets the tiles.
     image = ImageOps.exif_transpose(opened)
     if image.mode.startswith(("I", "F")):
-        image = _stretch(image)
+        image = _stretch(image, trims=trims)
         if getattr(opened, "tag_v2", {}).get(_PHOTOMETRIC) == _WHITE_IS_ZERO:
             image = ImageOps.invert(image)  # Pillow does that only for 8 bits.
     elif is_deep and np.asarray(image.convert("RGB")).max() < 16:  # It has dropped the low bytes.
@@ -147,7 +127,7 @@ def _convert(name: str, opened: ImageFile.ImageFile) -> PIL.Image.Image:
     return image.convert("RGB")
 
 
-def _stretch(image: PIL.Image.Image) -> PIL.Image.Image:
+def _stretch(image: PIL.Image.Image, *, trims: bool) -> PIL.Image.Image:
     """Scale more than 8 bits linearly, from 0 for the darkest pixel to 255 for the brightest.
 
     A file does not say how many of its 16 bits are used. Pillow would clip an X-ray to white, and
@@ -156,6 +136,23 @@ def _stretch(image: PIL.Image.Image) -> PIL.Image.Image:
     values = np.asarray(image, np.float32)
     if not np.isfinite(values).all():
         raise ValueError("a pixel is not a number")
+    if trims:
+        values = _clip_outliers(values)
     darkest, span = values.min(), np.ptp(values)
     scaled = (values - darkest) * (255 / span) if span else np.full_like(values, 128)
     return PIL.Image.fromarray(scaled.round().astype(np.uint8))
+
+
+def _clip_outliers(values: NDArray[np.float32]) -> NDArray[np.float32]:
+    """Limit a burned-in mark or a dead pixel, which would leave the rest few levels of gray.
+
+    Clipping at the percentiles themselves would flatten a small, bright finding in every image.
+    """
+    sample = values.ravel()[:: max(1, values.size // _SAMPLED_PIXELS)]
+    low, high = np.percentile(sample, [1, 99], method="nearest")
+    margin = 2 * (high - low)
+    if not margin:  # The few other pixels are all that the image shows.
+        return values
+    usual = values[(values >= low - margin) & (values <= high + margin)]
+    clipped: NDArray[np.float32] = values.clip(usual.min(), usual.max())
+    return clipped
