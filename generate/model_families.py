@@ -1,7 +1,8 @@
 """The families of language models that SFT is tested with, and their page in the manual.
 
 `tests/recipes/test_model_families.py` builds a tiny model of each row, and follows it from loading
-to merging. To add a family, add a row and run that test.
+to merging. To add a family, add a row and run that test. `test_image_families.py` tests
+the rows of `WITH_IMAGES`, whose models `tests/support/recipes/vision_families.py` builds.
 """
 
 from collections.abc import Mapping
@@ -135,18 +136,55 @@ FAMILIES = (
     Family("Pegasus", "PegasusForConditionalGeneration"),
 )
 
+
+@dataclass(frozen=True, slots=True)
+class ImageFamily:
+    """A family that is tested with images, where `model_type` names its tiny model."""
+
+    name: str
+    architecture: str
+    model_type: str
+    follows_image_size: bool = False
+    is_quick: bool = False
+
+
+WITH_IMAGES = (
+    ImageFamily("Qwen2-VL", "Qwen2VLForConditionalGeneration", "qwen2_vl", follows_image_size=True),
+    ImageFamily(
+        "Qwen2.5-VL", "Qwen2_5_VLForConditionalGeneration", "qwen2_5_vl", follows_image_size=True
+    ),
+    ImageFamily("Qwen3-VL", "Qwen3VLForConditionalGeneration", "qwen3_vl", follows_image_size=True),
+    ImageFamily("Qwen3.5", "Qwen3_5ForConditionalGeneration", "qwen3_5", follows_image_size=True),
+    ImageFamily("Gemma 3", "Gemma3ForConditionalGeneration", "gemma3"),
+    ImageFamily("Gemma 4", "Gemma4ForConditionalGeneration", "gemma4", is_quick=True),
+    ImageFamily(
+        "Mistral 3", "Mistral3ForConditionalGeneration", "mistral3", follows_image_size=True
+    ),
+    ImageFamily(
+        "Idefics3, SmolVLM", "Idefics3ForConditionalGeneration", "idefics3", follows_image_size=True
+    ),
+    ImageFamily("InternVL", "InternVLForConditionalGeneration", "internvl"),
+    ImageFamily("LFM2-VL", "Lfm2VlForConditionalGeneration", "lfm2_vl"),
+    ImageFamily("LLaVA 1.5", "LlavaForConditionalGeneration", "llava", is_quick=True),
+    ImageFamily("LLaVA-NeXT", "LlavaNextForConditionalGeneration", "llava_next"),
+)
+
 _PAGE = """\
 # Language models
 
 <!-- Generated from generate/model_families.py by `make manifests`. -->
 
-The [recipe `SFT`](../how-to/recipe.md) is tested with these families. For each, a tiny model with
-random weights is trained with the default LoRA layers and then merged. The adapter on the declared
-class must give the logits of the merged model, and `fedtrain predict` and the model card's code
-must give its answer.
+The [recipe `SFT`](../how-to/recipe.md) is tested with these families, each as a tiny model with
+random weights:
 
-| Family | Class that its checkpoints declare |
-|---|---|
+- **Text:** the model is trained with the default LoRA layers and then merged. The adapter on the
+  declared class must give the logits of the merged model, and `fedtrain predict` and the model
+  card's code must give its answer.
+- **Images:** a padded batch of records with no image, one and two must have the tokens and the loss
+  that Transformers gives for each record alone.
+
+| Family | Class that its checkpoints declare | Text | Images |
+|---|---|---|---|
 {rows}
 
 Other causal language models usually work too, if Transformers loads them from safetensors files
@@ -154,9 +192,22 @@ without their own code. A multimodal model gets images only with
 [`recipe.images`](../how-to/recipe.md#images), and keeps its vision tower unchanged.
 It is loaded as its declared class, so that a server finds the adapter's layers.
 To run a multimodal Llama 4 outside fedtrain, you need Transformers 5.24.1 or later.
+
+A training on images first compares made-up prompts with those of the model's processor, and refuses
+the model if their tokens differ, as for LLaVA-OneVision. PaliGemma and Llama 3.2 Vision are refused
+too. SmolVLM2 needs the package `num2words`, which you have to add to the trainer's image.
 """
 
 
 def files() -> dict[str, str]:
-    rows = "\n".join(f"| {one.name} | `{one.architecture}` |" for one in FAMILIES)
-    return {"docs/reference/models.md": _PAGE.format(rows=rows)}
+    with_text = {one.architecture: one.name for one in FAMILIES}
+    names = with_text | {one.architecture: one.name for one in WITH_IMAGES}
+    images = {
+        one.architecture: "tested" if one.follows_image_size else "tested; ignores `imageSize`"
+        for one in WITH_IMAGES
+    }
+    rows = []
+    for architecture, name in names.items():
+        text = "tested" if architecture in with_text else ""
+        rows.append(f"| {name} | `{architecture}` | {text} | {images.get(architecture, '')} |")
+    return {"docs/reference/models.md": _PAGE.format(rows="\n".join(rows))}

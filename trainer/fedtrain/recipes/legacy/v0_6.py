@@ -3,4 +3,4 @@
 from typing import Any
 
 COMMON_PARTS: dict[str, Any] = {"saves_gpu_time": False, "skips_unreadable": True}
-PARTS: dict[str, dict[str, Any]] = {"SFT": {"quantizes_towers": True}}
+PARTS: dict[str, dict[str, Any]] = {"SFT": {"quantizes_towers": True, "matches_processor": False}}

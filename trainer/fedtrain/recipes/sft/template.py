@@ -322,15 +322,20 @@ def find_bos(tokenizer: Tokenizer) -> list[int]:
 
 def write_plain_template(tokenizer: Tokenizer) -> str:
     """A template that gives the tokens with which a model without one is trained, BOS included."""
+    return write_bos_template(tokenizer) + _PLAIN_FORMAT
+
+
+def write_bos_template(tokenizer: Tokenizer) -> str:
+    """The beginning of a template that writes what the tokenizer puts before a text, if any."""
     bos = find_bos(tokenizer)
     if not bos:
-        return _PLAIN_FORMAT
+        return ""
     start = "".join(tokenizer.convert_ids_to_tokens(bos))
     encode = functools.partial(tokenizer.encode, add_special_tokens=False)
     # SentencePiece puts a space before a text, but may leave it out after a special token.
     if encode(f"{start}a") != bos + encode("a") == encode(f"{start} a"):
         start += " "
-    return "{{ " + json.dumps(start, ensure_ascii=False) + " }}" + _PLAIN_FORMAT
+    return "{{ " + json.dumps(start, ensure_ascii=False) + " }}"
 
 
 def _refuse_template(problem: str) -> UnusableRecord:
