@@ -51,7 +51,8 @@ _UNKNOWN_REASONING = (
 _IMAGES = (
     "The training turned each image as its EXIF data says, and put transparent parts on white. A "
     "gray image of more than 8 bits was scaled linearly, so that its darkest pixel became 0 and "
-    "its brightest 255. `fedtrain predict` does the same, but for any other program you must."
+    "its brightest 255, apart from outliers such as a burned-in mark if the training began with "
+    "fedtrain 0.7.0 or later. `fedtrain predict` does the same, but for any other program you must."
 )
 _DATE = (
     "The chat template writes a date into the prompt. A server may use today's, so this part of "
