@@ -55,6 +55,19 @@ def add_parser(commands: parsing.Commands) -> None:
         default=[],
         help="column with another role of recipe.data.columns, such as context=Subject",
     )
+    add("--image-folder", metavar="DIR", help="where image paths start (default: beside FILE)")
+    images = parser.add_mutually_exclusive_group()
+    images.add_argument(
+        "--without-images",
+        action="store_true",
+        help="state that no record is meant to have an image, although the training had some",
+    )
+    images.add_argument(
+        "--shuffle-images",
+        action="store_true",
+        help="test whether the model looks: print no answers, but the scores with each record's "
+        "own images and with those of other records",
+    )
     add("--encoding", type=_parse_encoding, help="encoding of FILE, such as gb18030")
     add("--system-prompt", metavar="TEXT", help="system prompt, or '' for none")
     add("--max-length", metavar="N", type=_parse_tokens, help="most tokens in a record")
@@ -111,7 +124,11 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _check_input(options: argparse.Namespace) -> None:
+    if options.image_folder is not None and not os.path.isdir(options.image_folder):
+        raise UsageError(f"--image-folder: {options.image_folder!r} is not a folder")
     if str(options.file) == "-":
+        if options.image_folder or options.shuffle_images:
+            raise UsageError("standard input is one question, which has no image; name a file")
         if options.text or options.label or options.column:
             remedy = "omit --text, --label and --column, or name a file"
             raise UsageError(f"standard input is one question, which has no columns; {remedy}")
@@ -151,9 +168,12 @@ def _predict_with_global_model(model: export.Located, options: argparse.Namespac
 
 def _predict(folder: Path, options: argparse.Namespace, base: Path | str | None, *more: str) -> int:
     values = {name.replace("_", "-"): getattr(options, name) for name in _PASSED_ON} | {
-        "base": base
+        "base": base,
+        "image-folder": options.image_folder,
     }
     flags = [f"--{name}={value}" for name, value in values.items() if value is not None]
     flags += (f"--column={column}" for column in options.column)
+    flags += ["--without-images"] if options.without_images else []
+    flags += ["--shuffle-images"] if options.shuffle_images else []
     paths = map(str, (folder, options.file))
     return sdk.run("fedtrain.recipes.prediction", *flags, *more, "--", *paths)

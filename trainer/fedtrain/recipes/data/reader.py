@@ -104,6 +104,17 @@ class Reader(ABC, Generic[S, Example]):
             return values
         return next((values[role] for role in values if role in self.truth_roles), None)
 
+    def check_input(self, values: Values, unread: Sequence[str]) -> None:
+        """Raise UnusableRecord if the model would miss its input in one of the `unread` columns."""
+
+    def open_images(self, values: Values, columns: Columns) -> list[Image]:
+        """The images of a record, which may lack its true result. Raises UnusableRecord."""
+        return []
+
+    def swap_images(self, values: Values, others: Mapping[Image, Image]) -> Values:
+        """The values of the same record with `others` in the place of its images."""
+        return values
+
     def find_label(self, word: str) -> int | None:
         """The position in `label_names` of the label that a word in a file stands for, if any."""
         return None

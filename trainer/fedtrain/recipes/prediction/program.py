@@ -3,12 +3,10 @@
 import argparse
 import contextlib
 import io
-import itertools
 import platform
 import sys
 import tempfile
-import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -18,17 +16,16 @@ from transformers.utils import logging
 from fedtrain import export
 from fedtrain.cards.export_files import describe_export
 from fedtrain.contract import MANIFEST_FILE
-from fedtrain.errors import DataError, FedtrainError
+from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
 from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, Encoded, remedies
-from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.images import explain_to_owner
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
 from fedtrain.recipes.data.values import join_context
-from fedtrain.recipes.prediction import question, rows
+from fedtrain.recipes.prediction import question, rows, shuffling, unseen
 from fedtrain.recipes.prediction.models import load_recipe
 from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout, format_prediction
 from fedtrain.recipes.prediction.predictor import Predictor
@@ -38,7 +35,6 @@ from fedtrain.recipes.training.loading import has_fast_bf16
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.scorer import Case
 
-_PROGRESS_SECONDS = 10
 _MAX_NOTES = 10
 
 
@@ -49,8 +45,10 @@ def parse_flags(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("model", type=Path)
     parser.add_argument("file", type=lambda name: None if name == "-" else Path(name))
     parser.add_argument("--recipe-file", type=Path)
-    for name in ("--base", "--text", "--label", "--encoding", "--system-prompt"):
+    for name in ("--base", "--text", "--label", "--encoding", "--system-prompt", "--image-folder"):
         parser.add_argument(name)
+    for name in ("--without-images", "--shuffle-images"):
+        parser.add_argument(name, action="store_true")
     for name in ("--max-length", "--max-new-tokens"):
         parser.add_argument(name, type=int)
     parser.add_argument("--column", action="append", default=[], type=lambda s: s.split("=", 1))
@@ -76,7 +74,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 flags.text = question.SOURCE  # It replaces the training's column.
                 answer_question(load_predictor(flags, Path(temporary)), text, out)
             else:
-                predict_file(load_predictor(flags, Path(temporary)), flags.file, out)
+                predictor = load_predictor(flags, Path(temporary))
+                predict_file(predictor, flags.file, out, shuffles=flags.shuffle_images)
     except BrokenPipeError:
         raise
     except (FedtrainError, ValueError, OSError) as error:
@@ -92,6 +91,10 @@ def load_predictor(flags: argparse.Namespace, temporary: Path) -> Predictor:
         export.export(flags.model, folder, base=flags.base)
     exported, bf16 = describe_export(folder, flags.recipe_file), has_fast_bf16()
     settings = read_settings(exported, flags)
+    has_images = bool(catalog.find_reader(settings.recipe).specialize(settings).image_roles)
+    if not has_images and (flags.image_folder or flags.shuffle_images):
+        remedy = "omit --image-folder and --shuffle-images"
+        raise ContractError("BadRecipe", f"the model was not trained on images; {remedy}")
     encoding = flags.encoding
     if flags.file is not None:
         rows.check_file(flags.file, catalog.find_reader(settings.recipe).layouts)
@@ -106,8 +109,9 @@ def load_predictor(flags: argparse.Namespace, temporary: Path) -> Predictor:
         max_length=recipe.limit_length(settings.max_length),
         vocabulary_size=recipe.count_vocabulary(),
         encoding=encoding,
+        local_image_folder=flags.image_folder,
     )
-    return Predictor(runner, options)
+    return Predictor(runner, options, expects_images=has_images and not flags.without_images)
 
 
 @contextlib.contextmanager
@@ -125,22 +129,31 @@ def _avoid_onednn() -> Iterator[None]:
 
 @torch.no_grad()
 @_avoid_onednn()
-def predict_file(predictor: Predictor, path: Path, out: TextIO) -> None:
-    """Raises DataError if the file cannot be read, before any output, or has no usable record."""
+def predict_file(predictor: Predictor, path: Path, out: TextIO, *, shuffles: bool = False) -> None:
+    """Raises DataError if the file cannot be read, before any output, or has no usable record.
+
+    Args:
+        shuffles: Whether to write only the scores with the records' own images and with others.
+    """
     reader = predictor.encoder.reader
     columns, notes = rows.InputColumns(reader), list[str]()
     layout = Layout(rows.read_rows(path, reader, columns, notes))
     if not layout.count:
         raise DataError("NoSamples", f"{path.name} has no records")
+    if predictor.expects_images:
+        unseen.refuse_unread_images(rows.read_rows(path, reader, columns, []), reader, columns)
     own = [*predictor.scorer.columns, "reason"]
-    if (names := layout.choose_names(own)) != own:
+    if (names := layout.choose_names(own)) != own and not shuffles:
         notes.append(f"the new columns are {', '.join(names)}, because the usual names are taken")
     for note in notes[:_MAX_NOTES]:
         log(note)
+    if shuffles:
+        shuffling.compare_scores(predictor, path, layout.count, out)
+        return
     writer = CsvWriter(out, layout, names) if layout.keys else JsonWriter(out, names)
     case_reader = _CaseReader(predictor, columns, path.name)
     records = rows.read_rows(path, reader, columns, [])
-    for chunk in _take_chunks(records, layout.count):
+    for chunk in rows.take_chunks(records, layout.count, SORTED_TOGETHER):
         cases = [case_reader.read(record) for record in chunk]
         results = predictor.predict([case for case in cases if isinstance(case, Case)])
         for record, case in zip(chunk, cases, strict=True):
@@ -177,24 +190,14 @@ def answer_question(predictor: Predictor, text: str, out: TextIO) -> None:
         log(f"{name} {format_prediction(value)}")
 
 
-def _take_chunks(records: Iterable[Record], total: int) -> Iterator[list[Record]]:
-    """Yield as many records at a time as an evaluation takes, and report the progress."""
-    rest, done, reported = iter(records), 0, time.monotonic()
-    while chunk := list(itertools.islice(rest, SORTED_TOGETHER)):
-        yield chunk
-        done += len(chunk)
-        if done < total and time.monotonic() - reported >= _PROGRESS_SECONDS:
-            log(f"{done:,} of {total:,} records")
-            reported = time.monotonic()
-
-
 class _CaseReader:
     """Encodes records, and counts those that cannot be predicted, or only not be scored."""
 
-    def __init__(self, predictor: Predictor, columns: Columns, name: str) -> None:
+    def __init__(self, predictor: Predictor, columns: rows.InputColumns, name: str) -> None:
         self._predictor, self._columns = predictor, columns
         self.counts, self._unscored = Counts(name, 1), Counts(name, 1)
         self._has_truth, self._tokens, self._unknown = False, 0, 0
+        self._with_image = self._without_prompt = 0
 
     def read(self, record: Record) -> Case | UnusableRecord:
         try:
@@ -203,6 +206,8 @@ class _CaseReader:
             self.counts.skip(record.location, problem)
             return problem.with_traceback(None)
         self.counts.add(case.asked)
+        self._with_image += bool(case.asked.images)
+        self._without_prompt += not self._columns.has_prompt(case.values)
         self.counts.remark(record.location, case.asked.remarks)
         for row in case.asked.rows:
             self._tokens += len(row.ids)
@@ -216,6 +221,8 @@ class _CaseReader:
             raise UnusableRecord(record.values.cause, position=record.values.position)
         encoder, columns = self._predictor.encoder, self._columns
         values = join_context(record.values, columns)
+        if columns.image_roles:
+            encoder.reader.check_input(values, columns.list_unread(values, record.names))
         tested: Encoded | None = None
         unscored = None
         if (truth := encoder.reader.find_truth(values, columns)) is not None:
@@ -231,6 +238,16 @@ class _CaseReader:
 
     def list_notes(self, max_length: int) -> Iterator[str]:
         counts, predictor = self.counts, self._predictor
+        if self._columns.image_roles and counts.used:
+            yield f"{self._with_image:,} of {_count(counts.used, 'predicted record')} had an image"
+            if self._without_prompt:
+                remedy = "if the file has prompts, name their column with --text"
+                yield f"{_count(self._without_prompt, 'record')} had no prompt; {remedy}"
+            if predictor.expects_images and not self._with_image:
+                yield remedies.mark_warning(
+                    "the model was trained on images, but got none, so whatever it says about one "
+                    "is made up; name a file with a column image, or add --without-images"
+                )
         yield from (f"no prediction for {one}" for one in counts.list_causes(counts.skipped))
         yield from counts.list_causes(counts.remarks)
         if self._unknown > MAX_UNKNOWN_SHARE * self._tokens:
@@ -245,9 +262,7 @@ class _CaseReader:
         unscored = self._unscored
         yield from (f"not scored: {one}" for one in unscored.list_causes(unscored.skipped))
         if scored := predictor.totals["scored"]:
-            scores = sorted(predictor.compute_scores().items())
-            listed = "  ".join(f"{name} {value:.4g}" for name, value in scores)
-            yield f"scores for {_count(scored, 'record')}: {listed}"
+            yield f"scores for {_count(scored, 'record')}: {predictor.describe_scores()}"
 
 
 def _count(number: int, noun: str) -> str:

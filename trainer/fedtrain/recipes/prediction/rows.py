@@ -1,6 +1,8 @@
 """Reads the file to predict for, whose records may lack their labels or answers."""
 
-from collections.abc import Collection, Iterator
+import itertools
+import time
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +13,8 @@ from fedtrain.recipes.data.decoding import choose_encoding, describe_recognized,
 from fedtrain.recipes.data.formats import Layout, check_format
 from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, unreadable_error
+
+_PROGRESS_SECONDS = 10
 
 
 class InputColumns(Columns):
@@ -36,6 +40,22 @@ class InputColumns(Columns):
         self._inputs = sorted(bare, key=lambda roles: "tokens" in roles)
         self._shapes += [(roles, bare[roles]) for roles in self._inputs]
 
+    def match(self, names: Sequence[str]) -> dict[str, str] | None:
+        """A file with prompts may also lack the training's column of images."""
+        found = super().match(names)
+        if found is not None or not self.image_roles:
+            return found
+        found = super().match([*names, self.name(self.image_roles[0])])
+        return found if found and self.has_prompt(found) else None
+
+    def match_keys(self, record: Mapping[str, object]) -> dict[str, str] | None:
+        return self.match([*record, *map(self.name, self.context_roles)])
+
+    def has_prompt(self, roles: Collection[str]) -> bool:
+        """Whether a record with these roles has any input beside its images."""
+        inputs = set(itertools.chain(*self._inputs)).difference(self.image_roles)
+        return not inputs.isdisjoint(roles)
+
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
         flat = super().flatten(record)
         if isinstance(record.get("data"), dict) and not self.match_keys(flat):
@@ -51,6 +71,8 @@ class InputColumns(Columns):
 
     def missing_error(self, location: Location) -> DataError:
         remedy = "name yours with --text COLUMN, or with --column ROLE=NAME"
+        if self.image_roles:
+            remedy += ", such as images=Scan"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")
 
 
@@ -79,3 +101,14 @@ def read_rows(
         if isinstance(record.values, DamagedRecord):
             raise DataError(record.values.reason, f"{record.location}: {record.values}")
         yield record
+
+
+def take_chunks(records: Iterable[Record], total: int, size: int) -> Iterator[list[Record]]:
+    """Yield `size` records at a time, and report the progress."""
+    rest, done, reported = iter(records), 0, time.monotonic()
+    while chunk := list(itertools.islice(rest, size)):
+        yield chunk
+        done += len(chunk)
+        if done < total and time.monotonic() - reported >= _PROGRESS_SECONDS:
+            log(f"{done:,} of {total:,} records")
+            reported = time.monotonic()

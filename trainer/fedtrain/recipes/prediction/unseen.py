@@ -1,0 +1,66 @@
+"""Refuses a file that names images, of which a model that was trained on images would get none."""
+
+import re
+import shlex
+from collections.abc import Iterable
+from typing import Any
+
+from fedtrain.errors import DataError
+from fedtrain.recipes.data.column_report import quote_name
+from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data.images import AUDIO, MEDIA, BadImage
+from fedtrain.recipes.data.json_files import parse_json
+from fedtrain.recipes.data.reader import Reader
+from fedtrain.recipes.data.record_types import Record, UnusableRecord, WholeRow
+
+_ENDINGS = "|".join(re.escape(one) for one in MEDIA if one not in AUDIO)
+_IMAGE = re.compile(rf"(?i)^data:image/|({_ENDINGS})\s*($|['\"]\s*\]|\?\w+=)")
+"""A data URL, or a file's name: alone, at the end of a list, or in a URL with a query."""
+_COLUMN = re.compile(r"(image|img) ?(id|name|path|file|file ?name|url)?s?")
+
+
+def refuse_unread_images(
+    records: Iterable[Record], reader: Reader[Any, Any], columns: Columns
+) -> None:
+    """Raise DataError if no record has an image, although an unread column names some."""
+    unread = None
+    for record in records:
+        if isinstance(record.values, UnusableRecord):
+            continue
+        try:
+            if reader.open_images(record.values, columns):
+                return
+        except BadImage:
+            return  # The right column is read, and this row will say what is wrong.
+        except UnusableRecord:
+            pass  # It may only lack the image for its placeholder.
+        for name, cell in _list_cells(record) if unread is None else ():
+            if columns.list_unread(record.values, [name]) and _names_images(name, cell):
+                unread = name
+                break
+    if unread is not None:
+        raise DataError(
+            "ColumnMissing",
+            "the model was trained on images, but would get none, because the column "
+            f"{quote_name(unread)} is not read; add --column {shlex.quote(f'images={unread}')}, or "
+            "--without-images if you mean to ask without them",
+        )
+
+
+def _list_cells(record: Record) -> Iterable[tuple[str, object]]:
+    if isinstance(record.whole, WholeRow):
+        return zip(record.whole.names, record.whole.cells, strict=False)
+    members = parse_json(record.whole) if record.whole else None
+    return members.items() if isinstance(members, dict) else ()
+
+
+def _names_images(name: str, cell: object) -> bool:
+    if isinstance(cell, dict):
+        return any(_names_images(key, one) for key, one in cell.items())
+    if isinstance(cell, list):
+        return any(_names_images(name, one) for one in cell)
+    if cell in (None, ""):
+        return False
+    if isinstance(cell, bytes) or _COLUMN.fullmatch(normalize_name(name)):
+        return True
+    return isinstance(cell, str) and bool(_IMAGE.search(cell))
