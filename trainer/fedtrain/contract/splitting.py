@@ -44,6 +44,7 @@ class SplitRequest:
     one_record_each: bool
     encoding: str | None
     is_rehearsal: bool
+    image_folder: str | None = None
 
     @property
     def splits_by_file(self) -> bool:

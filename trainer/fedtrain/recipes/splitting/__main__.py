@@ -38,8 +38,7 @@ def split(request: splitting.SplitRequest, folder: Path) -> splitting.SplitResul
         if found := recognize_encoding(Path(name)):
             notes.append(describe_recognized(Path(name), found))
     reader = discovery.find_labels(discovery.choose_reader(request, options), request)
-    for name in request.files:
-        reader = discovery.find_images(reader, Path(name), notes)
+    reader = discovery.find_images(reader, request, notes)
     if reader.own.image_roles and request.is_rehearsal:
         raise SplitError("--epsilon does not work with images; remove it")
     result = Splitter(request, reader, folder / splitting.DATA_FOLDER).split(notes)

@@ -13,10 +13,10 @@ from fedtrain.errors import ContractError, DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.formats import Layout, get_format
-from fedtrain.recipes.data.images import BadImage, explain_to_owner
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
+from fedtrain.recipes.splitting import images
 from fedtrain.recipes.splitting.readers import ColumnMissingError, ContentReader, open_reader
 
 SAMPLE = 1000
@@ -55,7 +55,7 @@ def open_generator(options: DataOptions, *, plain_text: bool = False) -> Content
 def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
     """The reader that the flags ask for, or else the first that fits the first file."""
     roles, path = set(options.columns) - {"patient"}, Path(request.files[0])
-    if "images" in roles:
+    if "images" in roles or (roles == {"completion"} and _has_captions(options, path)):
         return _open_image_reader(options)
     if request.is_plain_text:
         return open_generator(options, plain_text=True)
@@ -88,37 +88,60 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
             missing.append(str(error))
     if _has_only_text(plain := open_generator(options, plain_text=True), path):
         return plain
+    if _has_captions(options, path):
+        return _open_image_reader(options)
     cause = missing[0] if missing else f"{path.name} begins with no usable record"
     raise SplitError(f"{cause}; {_FLAGS}")
 
 
-def find_images(reader: ContentReader, path: Path, notes: list[str]) -> ContentReader:
-    """A reader of images in place of one of conversations, if the first records have any."""
-    if reader.is_plain_text or reader.own.image_roles:
-        return reader
+def find_images(reader: ContentReader, request: SplitRequest, notes: list[str]) -> ContentReader:
+    """A reader of images in place of one of conversations, if the records have any.
+
+    Raises DataError if a file names images, but none can be read or their folder is in doubt.
+    """
+    paths = [Path(name) for name in request.files]
+    if reader.own.image_roles or any(_may_have_images(reader, path, notes) for path in paths):
+        seeing = _open_image_reader(reader.options)
+        paths += map(Path, request.test_files)
+        reader = images.locate(seeing, paths, request.image_folder, notes) or reader
+    if request.image_folder and not reader.own.image_roles:
+        raise SplitError("--image-folder: no record has an image; name their column with --images")
+    return reader
+
+
+def _may_have_images(reader: ContentReader, path: Path, notes: list[str]) -> bool:
+    if reader.is_plain_text:
+        return False
     records = list(itertools.islice(reader.list_records(path, []), SAMPLE))
     names = {normalize_name(name) for record in records for name in record.names}
-    has_column = bool(names & {"image", "images"})
     # The image folders of Hugging Face call the column file_name.
     if unread := names & ({"file name"} if reader.info.generates else {"image", "images"}):
-        remedy = "to learn from them, use --images with --prompt and --completion"
+        remedy = "to learn from them, use --images with --completion"
         notes.append(f'The model does not get any images of the column "{min(unread)}"; {remedy}.')
     if not reader.info.generates:
-        return reader
-    if not has_column and all(isinstance(reader.try_read(one), Content) for one in records):
-        return reader  # Any part with an image would have made its record unusable.
-    if not has_column and installation.describe_missing("images", "PIL"):
-        return reader
-    seeing, first = _open_image_reader(reader.options), None
-    for record in itertools.islice(seeing.list_records(path, []), SAMPLE):
-        found = seeing.try_read(record)
-        if isinstance(found, Content) and found.images:
-            return seeing
-        if isinstance(found, BadImage) and first is None:
-            first = f"{record.location}: {explain_to_owner(found)}"
-    if first is not None:
-        notes.append(f"No image could be read, so the model gets only text; in {first}.")
-    return reader
+        return False
+    if names & {"image", "images"}:
+        return True
+    if all(isinstance(reader.try_read(one), Content) for one in records):
+        return False  # Any part with an image would have made its record unusable.
+    return not installation.describe_missing("images", "PIL")
+
+
+def _has_captions(options: DataOptions, path: Path) -> bool:
+    """Whether a file has columns for images and answers, but none for prompts."""
+    if _has_columns(open_generator(options), path):
+        return False
+    own = open_generator(options).own  # Unlike the reader of images, it needs no Pillow.
+    own.shapes = [((role, "completion"), ()) for role in ("images", "image")]
+    return _has_columns(ContentReader(own), path)
+
+
+def _has_columns(reader: ContentReader, path: Path) -> bool:
+    records = itertools.islice(reader.list_records(path, []), SAMPLE)
+    try:
+        return any(not isinstance(record.values, UnusableRecord) for record in records)
+    except ColumnMissingError:
+        return False
 
 
 def _open_image_reader(options: DataOptions) -> ContentReader:

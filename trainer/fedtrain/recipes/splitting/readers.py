@@ -1,6 +1,6 @@
 """Reads a file with a recipe's own readers, and gives each record a plain form in JSON."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -48,9 +48,16 @@ class _NamingColumns(Columns):
 
 
 class ContentReader:
-    """Reads whole files with the reader of a recipe."""
+    """Reads whole files with the reader of a recipe.
 
-    def __init__(self, reader: Reader[Any, Any]) -> None:
+    Args:
+        image_folders: Where the image paths of a file start, unless that is its own folder.
+    """
+
+    def __init__(
+        self, reader: Reader[Any, Any], image_folders: Mapping[Path, str] | None = None
+    ) -> None:
+        self._image_folders = image_folders or {}
         self.own, self.options, self.info = reader, reader.options, reader.settings.info
         self.recipe: str = reader.settings.recipe
         self.labels = list(reader.label_names)
@@ -66,12 +73,15 @@ class ContentReader:
         return ContentReader(self.own.copy(labels=labels))
 
     def with_options(self, **changes: Any) -> "ContentReader":
-        return ContentReader(self.own.copy(replace(self.options, **changes)))
+        return ContentReader(self.own.copy(replace(self.options, **changes)), self._image_folders)
 
     def list_records(self, path: Path, notes: list[str]) -> Iterator[Record]:
         """The records of a file. Raises DataError where a training would fail."""
         if self.options.encoding is None and (found := recognize_encoding(path)):
             yield from self.with_options(encoding=found).list_records(path, notes)
+            return
+        if self.options.local_image_folder is None and (folder := self._image_folders.get(path)):
+            yield from self.with_options(local_image_folder=folder).list_records(path, notes)
             return
         columns = self.own.create_columns(_NamingColumns)
         for record in self.own.read_file(path, columns, Location(path.name), notes):

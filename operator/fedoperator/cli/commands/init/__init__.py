@@ -26,7 +26,8 @@ text, and --text and --spans find entities. A CoNLL file needs no flag, and neit
 the usual names. Each participant gets data/NAME/, with about a fifth of its records for testing.
 Nothing is overwritten.
 
-If prompts or conversations have images, these are copied too, and a model that sees is chosen.
+If the records have images, these are copied too, and a model that sees is chosen. An image and its
+--completion need no prompt; --system-prompt can give the instruction.
 
 For a language model, it fetches the tokenizer and the config, and shows a record as the model will
 see it. By default, a large file gets a brief trial on a part of its records; --epochs uses all."""
@@ -63,6 +64,14 @@ def add_parser(commands: parsing.Commands) -> None:
     add("files", metavar="FILE", type=Path, nargs="+", help="a table, JSON, CoNLL, or a folder")
     for role, text in COLUMNS.items():
         add(f"--{role}", metavar="COLUMN", help=text)
+    # This abbreviation would otherwise be ambiguous.
+    add("--image", dest="images", help=argparse.SUPPRESS)
+    add(
+        "--image-folder",
+        metavar="DIR",
+        help="where image paths start (default: the folder of FILE, or else the only one near it "
+        "that has the images)",
+    )
     add(
         "--context",
         metavar="COLUMN",

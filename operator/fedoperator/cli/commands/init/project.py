@@ -87,6 +87,8 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
     for path in (*options.files, *options.test):
         if not (os.path.isfile(path) or os.path.isdir(path)):
             raise UsageError(f"{path}: there is no such file")
+    if options.image_folder is not None and not os.path.isdir(options.image_folder):
+        raise UsageError(f"--image-folder: {options.image_folder!r} is not a folder")
     given = options.labels[0].split(",") if len(options.labels) == 1 else options.labels
     labels = [label.strip() for label in given]
     if problem := next(recipe_labels.check_words(labels), None):
@@ -105,6 +107,7 @@ def _build_request(options: argparse.Namespace, columns: dict[str, str]) -> Spli
         one_record_each=options.one_record_per_person,
         encoding=options.encoding,
         is_rehearsal=is_rehearsal,
+        image_folder=options.image_folder,
     )
 
 
