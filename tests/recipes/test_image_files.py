@@ -233,6 +233,13 @@ def test_a_burned_in_mark_leaves_the_other_gray_levels_alone(folder):
     assert set(read_marked(folder, gray * 0, 4095).flat) == {0, 255}
 
 
+def test_small_findings_on_a_noisy_background_are_not_taken_for_a_mark(folder):
+    scan = np.random.default_rng(0).integers(95, 106, (40, 40))
+    scan[20, 20] = 1000
+    pixels = read_marked(folder, scan, 4000)
+    assert (pixels[0, 0], pixels[20, 20], pixels[30].max()) == (255, 59, 1)
+
+
 def test_a_training_of_0_6_keeps_its_records_and_pixels(folder):
     folder.reader_class = restore_behavior(ImageSFT, 4).reader_class
     assert read_marked(folder, np.asarray(GRAY, int) * 16, 65535)[1:].max() == 16

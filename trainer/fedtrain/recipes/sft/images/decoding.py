@@ -146,13 +146,16 @@ def _stretch(image: PIL.Image.Image, *, trims: bool) -> PIL.Image.Image:
 def _clip_outliers(values: NDArray[np.float32]) -> NDArray[np.float32]:
     """Limit a burned-in mark or a dead pixel, which would leave the rest few levels of gray.
 
-    Clipping at the percentiles themselves would flatten a small, bright finding in every image.
+    Such pixels are far from the rest, and all have one value. The pixels of a small, bright
+    finding differ from each other, so it keeps its contrast.
     """
     sample = values.ravel()[:: max(1, values.size // _SAMPLED_PIXELS)]
     low, high = np.percentile(sample, [1, 99], method="nearest")
     margin = 2 * (high - low)
     if not margin:  # The few other pixels are all that the image shows.
         return values
-    usual = values[(values >= low - margin) & (values <= high + margin)]
-    clipped: NDArray[np.float32] = values.clip(usual.min(), usual.max())
-    return clipped
+    for is_outlier in (values < low - margin, values > high + margin):
+        if is_outlier.any() and not np.ptp(values[is_outlier]):
+            others = values[~is_outlier]
+            values = values.clip(others.min(), others.max())
+    return values

@@ -25,7 +25,7 @@ from fedtrain.recipes.sft.turns import PLACEHOLDER, Example, Turn, list_images
 
 SHAPES_WITH_PROMPT = tuple(shape for shape in ExampleReader.shapes if "text" not in shape[0])
 _PROMPT_ROLES = {needed[0] for needed, _ in SHAPES_WITH_PROMPT}
-_QUESTION_NAMES = ("question", "questions", "query", "instruction")
+_QUESTION_NAMES = ("question", "questions", "query", "instruction", "input", "problem")
 _SOURCES = "<sources>"
 """The key of a record's `_Sources` among its values, which must not pass for a column's name."""
 _PART_TYPES = ("image", "image_url")
