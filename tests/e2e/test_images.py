@@ -1,6 +1,7 @@
 """The image `recipes` trains on images, checks for repeated records, and writes spec.output."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -14,14 +15,20 @@ pytestmark = [pytest.mark.cluster, pytest.mark.release]
 def test_a_model_that_sees_is_trained_checked_and_merged(installed, tmp_path):
     save_vision_model(tmp_path / "base", "qwen3_vl")
     for name, count in (("train", 16), ("test", 12)):
-        write_colors(tmp_path / "north", name, count)
+        colors = write_colors(tmp_path / "north", name, count)
+        reports = [
+            {"image": Path(one["images"][0]).name, "completion": one["messages"][-1]["content"]}
+            for one in colors
+        ]
+        write_records(tmp_path / "north" / f"{name}.jsonl", reports)
+    data = {"files": ["train.jsonl"], "testFiles": ["test.jsonl"], "imageFolder": "scans"}
     create_claim("seeing-models")
     recipe = {"name": "SFT", "images": True, "imageSize": 32, "maxNewTokens": 3, "steps": 4}
     spec = {
         "rounds": 1,
         "pods": "Resident",
         "model": {"base": {"claimName": "seeing-base"}},
-        "recipe": recipe | {"data": {"files": ["train.jsonl"], "testFiles": ["test.jsonl"]}},
+        "recipe": recipe | {"data": data},
         "adapters": {"rank": 4},
         "trainer": {"image": stack.load_recipes()},
         "evaluation": {"memorization": {}},
