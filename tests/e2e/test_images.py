@@ -7,7 +7,7 @@ import pytest
 
 from devcluster import stack
 from tests.support.e2e import create_claim, fedtrain, find_folder, reaches
-from tests.support.recipes.images import save_vision_model, write_colors
+from tests.support.recipes.images import save_vision_model, write_colors, write_records
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
