@@ -51,8 +51,10 @@ _UNKNOWN_REASONING = (
 _IMAGES = (
     "The training turned each image as its EXIF data says, and put transparent parts on white. A "
     "gray image of more than 8 bits was scaled linearly, so that its darkest pixel became 0 and "
-    "its brightest 255, apart from outliers such as a burned-in mark if the training began with "
-    "fedtrain 0.7.0 or later. `fedtrain predict` does the same, but for any other program you must."
+    "its brightest 255. `fedtrain predict` does the same, but for any other program you must. "
+    "Since 0.7.0, `predict` and new trainings first clip a burned-in mark: the pixels that are "
+    "beyond the 1st or 99th percentile by more than twice the distance between the two, if all "
+    "those on that side have one value."
 )
 _DATE = (
     "The chat template writes a date into the prompt. A server may use today's, so this part of "
