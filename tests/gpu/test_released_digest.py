@@ -21,7 +21,6 @@ CASES = {
     "0.5.0-one GPU": (RELEASES[6], 1, 1, {}),
     "0.5.0-two GPUs": (RELEASES[6], 2, 2, {"packing": True, "fsdp": True}),
     "0.6.0-one GPU": (RELEASES[7], 1, 1, {}),
-    # The simulation has no convolutions, which a vision tower needs.
     "0.6.0-images on the CPU": (RELEASES[7], 0, 1, {"images": True, "maxLength": 256}),
 }
 

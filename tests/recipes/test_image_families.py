@@ -119,6 +119,14 @@ def test_the_image_size_saves_tokens_or_says_that_it_does_not(tmp_path, capfd, f
     assert (small == large) == ("imageSize has no effect" in capfd.readouterr().err)
 
 
+@pytest.mark.parametrize(("family", "side"), [("gemma3", 32), ("qwen3_vl", 64)])
+def test_a_made_up_image_has_no_more_pixels_than_its_tokens_need(tmp_path, family, side):
+    save_vision_model(tmp_path, family)
+    processor = a_processor(tmp_path)
+    image = processor.make_up(100)
+    assert (image.tokens, image.size) == (processor.largest.tokens, (side, side))
+
+
 @for_release
 def test_a_llava_that_began_without_its_bos_token_continues_so(tmp_path, monkeypatch):
     monkeypatch.setattr("fedtrain.contract.history.READING", 4)

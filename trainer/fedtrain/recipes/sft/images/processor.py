@@ -81,6 +81,7 @@ class Processor:
         if image_size is not None:
             self._resize(image_size)
         self._expand_size = functools.lru_cache(maxsize=1024)(self._expand_blank)
+        self._find_blank = functools.cache(self._make_blank)
         self._side = image_size or _LARGE
         self.largest = self._make_blank(self._side)
         self._token_types = self._find_token_types()
@@ -129,8 +130,12 @@ class Processor:
     def make_up(self, tokens: int) -> Image:
         """A large image with at most that many tokens, if the processor makes any with so few."""
         image, side = self.largest, self._side
-        while image.tokens > tokens and side >= 2 * _SMALL:
-            image = self._make_blank(side := side // 2)
+        while side >= 2 * _SMALL:
+            smaller = self._find_blank(side := side // 2)
+            # A batch has many copies, so pixels that add no token would only fill the memory.
+            if image.tokens <= tokens and smaller.tokens != image.tokens:
+                break
+            image = smaller
         return image
 
     def select(self, ids: Sequence[int], images: Sequence[Image]) -> tuple[Image, ...] | None:
