@@ -183,6 +183,18 @@ def test_a_site_without_its_images_does_not_get_those_of_another(init):
     assert "no image" in init("set/north/all.csv", "set/south/all.csv", *QA, code=1)
 
 
+def test_the_images_below_another_table_are_not_taken(init):
+    write_set("north/all.csv", "north/scans")
+    shutil.copy("set/north/all.csv", "set/south.csv")
+    assert "no image" in init("set/south.csv", "set/north/all.csv", *QA, code=1)
+
+
+def test_the_images_beside_a_table_that_is_not_named_are_not_taken(init):
+    write_set("north/all.csv", "north", "scans/{}.png")
+    shutil.copytree("set/north", "set/south", ignore=shutil.ignore_patterns("*.png"))
+    assert "no image" in init("set/south/all.csv", *QA, code=1)
+
+
 @pytest.mark.parametrize("flags", [[], ["--image=image"], ["--image-folder=set"]])
 def test_missing_images_do_not_make_a_training_on_text(init, flags):
     write_set("all.csv", "scans")

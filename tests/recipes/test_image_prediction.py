@@ -71,7 +71,10 @@ def test_an_image_alone_is_a_question_but_the_lack_of_a_prompt_is_mentioned(site
     for header, row in [(["image"], []), (["image", "completion"], [""]), (["image", "q"], ["?"])]:
         log = predict(site.out, write_table(site, header, ["scans/test-0.png", *row])).err
         assert "1 of 1 predicted record had an image" in log
-        assert "1 record had no prompt" in log
+        assert ('warning: no prompt is read; if one of the columns "q"' in log) == ("q" in header)
+    rows = [(f"scans/test-{number}.png", "Farbe?", "r") for number in range(2)]
+    table = write_table(site, ["image", "Frage", "completion"], *rows)
+    assert "warning: no prompt" in predict(site.out, table, "--shuffle-images").err
     table = write_table(site, ["image", "question"], ["scans/test-0.png", "Color?"])
     assert "would not see column question" in predict(site.out, table, code=1).err
     table = write_table(site, ["path"], ["scans/test-0.png"])

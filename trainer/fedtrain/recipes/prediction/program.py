@@ -142,6 +142,8 @@ def predict_file(predictor: Predictor, path: Path, out: TextIO, *, shuffles: boo
         raise DataError("NoSamples", f"{path.name} has no records")
     if predictor.expects_images:
         unseen.refuse_unread_images(rows.read_rows(path, reader, columns, []), reader, columns)
+    if columns.image_roles:
+        unseen.warn_of_unread_prompt(rows.read_rows(path, reader, columns, []), columns)
     own = [*predictor.scorer.columns, "reason"]
     if (names := layout.choose_names(own)) != own and not shuffles:
         notes.append(f"the new columns are {', '.join(names)}, because the usual names are taken")
@@ -197,7 +199,7 @@ class _CaseReader:
         self._predictor, self._columns = predictor, columns
         self.counts, self._unscored = Counts(name, 1), Counts(name, 1)
         self._has_truth, self._tokens, self._unknown = False, 0, 0
-        self._with_image = self._without_prompt = 0
+        self._with_image = 0
 
     def read(self, record: Record) -> Case | UnusableRecord:
         try:
@@ -207,7 +209,6 @@ class _CaseReader:
             return problem.with_traceback(None)
         self.counts.add(case.asked)
         self._with_image += bool(case.asked.images)
-        self._without_prompt += not self._columns.has_prompt(case.values)
         self.counts.remark(record.location, case.asked.remarks)
         for row in case.asked.rows:
             self._tokens += len(row.ids)
@@ -240,9 +241,6 @@ class _CaseReader:
         counts, predictor = self.counts, self._predictor
         if self._columns.image_roles and counts.used:
             yield f"{self._with_image:,} of {_count(counts.used, 'predicted record')} had an image"
-            if self._without_prompt:
-                remedy = "if the file has prompts, name their column with --text"
-                yield f"{_count(self._without_prompt, 'record')} had no prompt; {remedy}"
             if predictor.expects_images and not self._with_image:
                 yield remedies.mark_warning(
                     "the model was trained on images, but got none, so whatever it says about one "

@@ -1,4 +1,4 @@
-"""Refuses a file that names images, of which a model that was trained on images would get none."""
+"""Notices the images or prompts of a file that a model trained on images would not get."""
 
 import re
 import shlex
@@ -6,12 +6,15 @@ from collections.abc import Iterable
 from typing import Any
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data.column_report import quote_name
+from fedtrain.log import log
+from fedtrain.recipes.data.column_report import MAX_NAMES, quote_name
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.images import AUDIO, MEDIA, BadImage
 from fedtrain.recipes.data.json_files import parse_json
 from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.data.record_types import Record, UnusableRecord, WholeRow
+from fedtrain.recipes.data.remedies import mark_warning
+from fedtrain.recipes.prediction.rows import InputColumns
 
 _ENDINGS = "|".join(re.escape(one) for one in MEDIA if one not in AUDIO)
 _IMAGE = re.compile(rf"(?i)^data:image/|({_ENDINGS})\s*($|['\"]\s*\]|\?\w+=)")
@@ -45,6 +48,18 @@ def refuse_unread_images(
             f"{quote_name(unread)} is not read; add --column {shlex.quote(f'images={unread}')}, or "
             "--without-images if you mean to ask without them",
         )
+
+
+def warn_of_unread_prompt(records: Iterable[Record], columns: InputColumns) -> None:
+    """An image alone is a whole record, and an export does not say if its training had prompts."""
+    for record in records:
+        if isinstance(record.values, UnusableRecord) or columns.has_prompt(record.values):
+            continue
+        if unread := columns.list_unread(record.values, record.names):
+            names = ", ".join(map(quote_name, unread[:MAX_NAMES]))
+            remedy = f"if one of the columns {names} has the question, name it with --text"
+            log(mark_warning(f"no prompt is read; {remedy}"))
+            return
 
 
 def _list_cells(record: Record) -> Iterable[tuple[str, object]]:

@@ -71,15 +71,25 @@ def _list_fitting(file: Path, names: Sequence[str], other_files: Collection[Path
     home, probes = file.parent.resolve(), names[:: max(1, len(names) // _PROBES)]
     if 2 * len(_find_files(probes, home, home)) >= len(probes):
         return []
-    # Two sites may number their scans alike, so one never gets those beside the other's table.
-    taken = {other.parent.resolve() for other in other_files}
     fitting: dict[Path, set[Path]] = {}
     for folder in _list_candidates(home):
-        found = set() if folder in taken else _find_files(probes, folder, home)
+        found = _find_files(probes, folder, home)
+        if 2 * len(found) <= len(probes) or _is_taken(folder, file, other_files):
+            continue
         # With links or absolute paths, several folders lead to the same files.
-        if 2 * len(found) > len(probes) and not any(found <= one for one in fitting.values()):
+        if not any(found <= one for one in fitting.values()):
             fitting[folder] = found
     return list(fitting)
+
+
+def _is_taken(folder: Path, file: Path, other_files: Collection[Path]) -> bool:
+    """Whether a folder seems to be another table's, since two sites may name their scans alike."""
+    home = file.parent.resolve()
+    homes = {home, *(other.parent.resolve() for other in other_files)}
+    for nearest in (folder, *folder.parents):
+        if nearest in homes:
+            return nearest != home
+    return any(folder.glob(f"*{file.suffix}"))
 
 
 def _find_files(names: Sequence[str], start: Path, home: Path) -> set[Path]:
