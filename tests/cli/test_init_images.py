@@ -207,3 +207,11 @@ def test_an_image_folder_needs_to_exist_and_to_be_used(init):
     write_set("all.csv", "scans", build=asking("scan"))
     assert "not a folder" in init("set/all.csv", *QA, "--image-folder=gone", code=1)
     assert "--images" in init("set/all.csv", *QA, "--image-folder=set/scans", code=1)
+
+
+@pytest.mark.parametrize("flags", [[], ["--completion=caption"], ["--images=file_name"]])
+def test_an_error_about_columns_names_the_flags_for_captions(init, flags):
+    write_set("all.csv", "", build=lambda name, answer: {"file_name": name, "caption": answer})
+    said = init("set/all.csv", *flags, code=1)
+    assert said.count("--images COLUMN --completion COLUMN") == 1
+    assert "file_name and completion" not in said

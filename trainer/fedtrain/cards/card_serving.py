@@ -54,7 +54,8 @@ _IMAGES = (
     "its brightest 255. `fedtrain predict` does the same, but for any other program you must. "
     "Since 0.7.0, `predict` and new trainings first clip a burned-in mark: the pixels that are "
     "beyond the 1st or 99th percentile by more than twice the distance between the two, if all "
-    "those on that side have one value."
+    "those on that side have one value. If the model was trained on images without questions, "
+    "send only the image and any system prompt, and remove the question from the Python example."
 )
 _DATE = (
     "The chat template writes a date into the prompt. A server may use today's, so this part of "

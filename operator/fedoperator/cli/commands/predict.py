@@ -53,7 +53,8 @@ def add_parser(commands: parsing.Commands) -> None:
         type=_parse_column,
         action="append",
         default=[],
-        help="column with another role of recipe.data.columns, such as context=Subject",
+        help="column with another role of recipe.data.columns, such as context=Subject; "
+        "for images, use --column images=NAME",
     )
     add("--image-folder", metavar="DIR", help="where image paths start (default: beside FILE)")
     images = parser.add_mutually_exclusive_group()

@@ -175,7 +175,8 @@ class Columns:
 
     def describe(self) -> str:
         """Return the names of the columns that a record needs."""
-        wanted = ", or ".join(" and ".join(map(self.name, shape[0])) for shape in self._shapes)
+        choices = ([r for r in needed if r not in self._further] for needed, _ in self._shapes)
+        wanted = ", or ".join(" and ".join(map(self.name, roles)) for roles in choices)
         if self._further:
             wanted += f", together with {' and '.join(map(self.name, self._further))}"
         return f"columns named {wanted}"
@@ -188,6 +189,23 @@ class Columns:
         if self._unread:
             remedy += f". These formats need converting: {self._unread}"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")
+
+
+class RememberingColumns(Columns):
+    """Remembers the likeliest header, so that an error can say which columns a file has."""
+
+    _header: tuple[tuple[int, ...], Sequence[str]] = ((-1,), ())
+
+    def match(self, names: Sequence[str]) -> dict[str, str] | None:
+        wanted = set(map(normalize_name, self._mapping.values()))
+        found = super().match(names)
+        if found is None:
+            named = [name for name in names if name.strip()]
+            # A comma in a text also splits a row, which then still has its real separators.
+            is_split = set(";\t|").isdisjoint("".join(named))
+            rank = len(wanted.intersection(map(normalize_name, named))), len(named) > 1, is_split
+            self._header = max(self._header, (rank, named), key=lambda header: header[0])
+        return found
 
 
 def _make_empty_row(names: Sequence[str]) -> TableRow:

@@ -8,7 +8,8 @@ from typing import Any
 
 from fedtrain.errors import DataError
 from fedtrain.log import log
-from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.column_report import MAX_NAME_LENGTH, MAX_SHOWN, quote_name
+from fedtrain.recipes.data.columns import Columns, RememberingColumns
 from fedtrain.recipes.data.decoding import choose_encoding, describe_recognized, recognize_encoding
 from fedtrain.recipes.data.formats import Layout, check_format
 from fedtrain.recipes.data.reader import Reader
@@ -17,7 +18,7 @@ from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, 
 _PROGRESS_SECONDS = 10
 
 
-class InputColumns(Columns):
+class InputColumns(RememberingColumns):
     """Also accepts each of the reader's shapes without the columns of the true result."""
 
     def __init__(self, reader: Reader[Any, Any]) -> None:
@@ -45,7 +46,8 @@ class InputColumns(Columns):
         found = super().match(names)
         if found is not None or not self.image_roles:
             return found
-        found = super().match([*names, self.name(self.image_roles[0])])
+        # The added name must not be remembered as one of the file's.
+        found = Columns.match(self, [*names, self.name(self.image_roles[0])])
         return found if found and self.has_prompt(found) else None
 
     def match_keys(self, record: Mapping[str, object]) -> dict[str, str] | None:
@@ -73,6 +75,10 @@ class InputColumns(Columns):
         remedy = "name yours with --text COLUMN, or with --column ROLE=NAME"
         if self.image_roles:
             remedy += ", such as images=Scan"
+            context = set(map(self.name, self.context_roles))
+            if unread := [one[:MAX_NAME_LENGTH] for one in self._header[1] if one not in context]:
+                names = ", ".join(map(quote_name, unread[:MAX_SHOWN]))
+                remedy += f"; the unread columns are {names}"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")
 
 

@@ -17,7 +17,12 @@ from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
 from fedtrain.recipes.splitting import images
-from fedtrain.recipes.splitting.readers import ColumnMissingError, ContentReader, open_reader
+from fedtrain.recipes.splitting.readers import (
+    IMAGE_FLAGS,
+    ColumnMissingError,
+    ContentReader,
+    open_reader,
+)
 
 SAMPLE = 1000
 """The number of records at the top of a file that decide whether it has entities."""
@@ -29,7 +34,7 @@ UNNAMED_KIND = "entity"
 """The label of entities whose tags are only B and I."""
 _FLAGS = (
     "name your columns with --text and --label, --prompt and --completion, or --text and --spans, "
-    "or add --plain-text to learn the texts themselves"
+    f"or add --plain-text to learn the texts themselves; {IMAGE_FLAGS}"
 )
 
 

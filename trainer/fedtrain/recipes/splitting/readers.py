@@ -7,12 +7,14 @@ from typing import Any
 
 from fedtrain.errors import DataError
 from fedtrain.recipes import catalog
-from fedtrain.recipes.data import DataOptions
-from fedtrain.recipes.data.columns import Columns, normalize_name
+from fedtrain.recipes.data import DataOptions, remedies
+from fedtrain.recipes.data.columns import RememberingColumns
 from fedtrain.recipes.data.decoding import recognize_encoding
 from fedtrain.recipes.data.reader import Content, Reader, Values
 from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
 from fedtrain.recipes.data.values import join_context
+
+IMAGE_FLAGS = "to learn from images, use --images COLUMN --completion COLUMN"
 
 
 class ColumnMissingError(DataError):
@@ -21,25 +23,13 @@ class ColumnMissingError(DataError):
     names: Sequence[str] = ()
 
 
-class _NamingColumns(Columns):
-    """Remembers the likeliest header, so that an error can say which columns a file has."""
-
-    _header: tuple[tuple[int, ...], Sequence[str]] = ((-1,), ())
-
-    def match(self, names: Sequence[str]) -> dict[str, str] | None:
-        wanted = set(map(normalize_name, self._mapping.values()))
-        found = super().match(names)
-        if found is None:
-            named = [name for name in names if name.strip()]
-            # A comma in a text also splits a row, which then still has its real separators.
-            is_split = set(";\t|").isdisjoint("".join(named))
-            rank = len(wanted.intersection(map(normalize_name, named))), len(named) > 1, is_split
-            self._header = max(self._header, (rank, named), key=lambda header: header[0])
-        return found
-
+class _NamingColumns(RememberingColumns):
     def missing_error(self, location: Location) -> DataError:
         names = ", ".join(repr(name[:40]) for name in self._header[1][:20])
         found = f", but found {names}" if names else ""
+        named = self._mapping.keys() & {"images", "prompt", "completion"}
+        if named in ({"images"}, {"completion"}):
+            found += remedies.choose("", init=f"; {IMAGE_FLAGS}, and --prompt for any questions")
         error = ColumnMissingError(
             "ColumnMissing", f"{location}: expected {self.describe()}{found}"
         )

@@ -133,7 +133,8 @@ def _describe_length(
         if excess := contract.describe_excess(ends[-1], own):
             remedy = f"use --epochs {contract.MOST_EPOCHS} or less, or fewer --rounds"
             warnings.append(f"warning: {share.name}: {excess}; {remedy}")
-    line = f"In {pluralize(rounds, 'round')}, the participants take {steps:,} steps in all"
+    unit = "step" if steps == 1 else "steps"
+    line = f"In {pluralize(rounds, 'round')}, the participants take {steps:,} {unit} in all"
     if preview:
         line += f", on about {round(drawn * preview.tokens / preview.records):,} tokens"
     shortfall = contract.describe_shortfall(seen, sum(available))
