@@ -86,11 +86,9 @@ def test_sites_replace_the_participants_and_keys_of_a_project(tmp_path, rehearse
         "roster": invited_sites.PENDING,
         "keyHolders": ["north", "south"],
     }
-    assert (spec["rounds"], spec["strategy"], spec["quorum"]["minimum"]) == (
-        60,
-        {"name": "FedAdam"},
-        3,
-    )
+    assert (spec["rounds"], spec["quorum"]["minimum"]) == (60, 3)
+    rate = {"learningRate": 0.004} if recipe == "SFT" else {}
+    assert spec["strategy"] == {"name": "FedAdam"} | rate
     assert (spec["purpose"], spec["contact"]) == ("12e4", "a: #b")
     assert "# keep workers running between rounds" in file.read_text()
     stored = "".join(path.read_text() for path in tmp_path.rglob("*") if path.is_file())
