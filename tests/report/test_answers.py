@@ -209,7 +209,7 @@ def test_a_sealed_training_names_its_key_holders(holders: Sequence[str], trust: 
     sealed = {"privacy": privacy, "weight": {"by": "Uniform"}, "strategy": {"normBound": 1}}
     training = a_training(spec=AT_SITES | sealed, epsilon="2.8 / 3")
     words = read_card("privacy", training)
-    assert "Privacy budget (epsilon 3), sealed updates, signatures" in words
+    assert "Privacy budget (epsilon 3), secure aggregation, signatures" in words
     assert all(part in words for part in (trust, "epsilon 2.8 of 3", "9f" * 16))
     unmeasured = a_round(1, accepted("north"), measured={"bytes": 0, "peakMemory": 2**20})
     assert "0 B" not in page.render(training, [unmeasured])

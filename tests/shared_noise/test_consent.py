@@ -191,7 +191,7 @@ REFUSED = {
         {"sealing": SHARED["sealing"] | {"holders": list(THREE)}},
         "2 key holders, not 3",
     ),
-    "no sealing": (TERMS, {"sealing": None}, "needs sealed updates"),
+    "no sealing": (TERMS, {"sealing": None}, "needs secure aggregation"),
     "too many rounds": (TERMS, {"round": 61}, "made for 60 rounds"),
     "round 0": (TERMS, {"round": 0}, "made for 60 rounds"),
 }

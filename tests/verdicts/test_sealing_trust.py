@@ -51,5 +51,6 @@ def test_nobody_is_warned_of_missing_noise_if_there_is_noise(tmp_path):
     site.send(site.train(site.start(**SEALING)), **SEALED)
     asked = Views(tmp_path, "", colluders=1).train().read_request()["request's page"]
     for text in asked, site.read("log"):
-        assert "Sealed" in text
+        assert "open only the sum" in text
+        assert "Weak secure aggregation" not in text
         assert "comparing sums" not in text

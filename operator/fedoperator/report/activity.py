@@ -34,7 +34,7 @@ _WORK = {
     Role.FETCH: "downloading the base model",
     Role.INIT: "making the initial model",
     Role.TRAIN: "training",
-    Role.GATHER: "adding up the sealed updates",
+    Role.GATHER: "adding up the masked updates",
     Role.OPEN: "opening the sum",
     Role.AGGREGATE: "aggregating the updates",
     Role.EVALUATE: "evaluating {model}",

@@ -100,7 +100,7 @@ def test_it_shows_the_records_and_a_missing_column_and_spends_no_budget(agent, t
     assert "has failed: ColumnMissing" in said
     assert "expected columns named diagnosis and specialty" in said
     assert "Name your columns with --column ROLE=NAME" in said
-    assert "Not tried signing and sealing" in said
+    assert "Not tried signing and masking" in said
     assert list_leftovers(agent) == []
 
     # The real initial model, as it would be after a round in which this site took part.

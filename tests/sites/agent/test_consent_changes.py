@@ -204,7 +204,7 @@ def test_weaker_protection_comes_first_and_stands_out(strong: dict, weak: dict) 
 def test_dropped_sealing_is_repeated_next_to_the_prompt(site, task) -> None:
     site.answer(an_offer(SEALED))
     said = site.answer(an_offer(task | {"roster": "7" * 32}))
-    assert "WARNING Updates are no longer sealed" in said.partition("Expires")[2]
+    assert "WARNING Updates are no longer masked" in said.partition("Expires")[2]
 
 
 def a_recipe(task: dict, **fields) -> Offer:

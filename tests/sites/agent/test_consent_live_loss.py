@@ -134,7 +134,7 @@ def test_the_audit_log_has_each_decision(site: Site) -> None:
         ({}, {}, ["accuracy"], "but not the loss."),
         ({"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 5}}, {}, None, "task is running."),
         (ROSTER, {"key_holders": ["a", "b"], "is_roster_read": True}, None, "but not the loss."),
-        (ROSTER, {"key_holders": ["a", "b"]}, None, "loss unless updates are sealed."),
+        (ROSTER, {"key_holders": ["a", "b"]}, None, "loss unless there is secure aggregation."),
         (ROSTER, {"key_holders": []}, None, "times, and the training loss."),
     ],
 )

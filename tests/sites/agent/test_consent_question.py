@@ -66,12 +66,16 @@ def test_it_shows_coordinator_rounds_budget_and_how_to_try(consents: FileConsent
 @pytest.mark.parametrize(
     ("task", "own", "expected"),
     [
-        ({}, None, "neither signed nor sealed"),
-        ({"roster": ROSTER}, None, "signed but not sealed"),
-        ({"roster": ROSTER, "role": Role.INIT}, None, "signed, and sealed only if"),
-        (SEALED, None, "signed and sealed, says the coordinator"),
-        (SEALED, [], "signed but not sealed"),  # the site's own roster knows better
-        ({"roster": ROSTER, "role": Role.INIT}, ["north", "south"], "signed and sealed:"),
+        ({}, None, "unsigned, without secure aggregation"),
+        ({"roster": ROSTER}, None, "signed, without secure aggregation"),
+        ({"roster": ROSTER, "role": Role.INIT}, None, "signed, with secure aggregation only if"),
+        (SEALED, None, "signed, with secure aggregation, says the coordinator"),
+        (SEALED, [], "signed, without secure aggregation"),  # the site's own roster knows better
+        (
+            {"roster": ROSTER, "role": Role.INIT},
+            ["north", "south"],
+            "signed, with secure aggregation:",
+        ),
     ],
 )
 def test_it_says_whether_updates_are_sealed(consents, task, own, expected) -> None:

@@ -40,7 +40,7 @@ def test_a_sealed_private_training_shows_the_epsilon_of_the_ledger(site: OwnedSi
     site.send(site.start(role=Role.OPEN, **SEALING), samples=3)
     site.send(site.start(role=Role.EVALUATE), metrics={"accuracy": 0.123})
     spent, said = ledger.format_epsilon(site.known.epsilon(1e-5)), site.read("log")
-    assert judge(site) == ["Noise", "Sealed"]
+    assert judge(site) == ["Noise", "Secure aggregation"]
     assert f"Epsilon {spent} of 8 used" in site.read("privacy")
     assert f"ledger counts epsilon {spent}" in said
     for part in ("2 model updates", "1 key part", "1 confirmation", "east and west", "is intact"):
@@ -48,7 +48,7 @@ def test_a_sealed_private_training_shows_the_epsilon_of_the_ledger(site: OwnedSi
     assert "each with a noisy count of your people" in said
     assert "count of your people (10)" in said
     assert "stayed at your site" in said
-    assert "sum of 3 sealed updates" in said
+    assert "sum of 3 masked updates" in said
     assert "0.123" not in said
 
 
@@ -65,8 +65,8 @@ def test_a_sealed_private_training_shows_the_epsilon_of_the_ledger(site: OwnedSi
 def test_an_update_counts_as_sealed_only_if_task_and_receipt_agree(site, task, receipt) -> None:
     site.send(site.train(site.start(**SEALING)), **SEALED)
     site.send(site.train(site.start(round=2, **task)), **receipt)
-    assert judge(site) == ["Noise", "Not sealed"]
-    assert "1 of 2 updates left unsealed" in site.read("log")
+    assert judge(site) == ["Noise", "No secure aggregation"]
+    assert "1 of 2 updates left unmasked" in site.read("log")
 
 
 def test_a_budget_that_the_ledger_has_not_charged_is_no_noise(site: OwnedSite) -> None:
@@ -78,7 +78,7 @@ def test_a_budget_that_the_ledger_has_not_charged_is_no_noise(site: OwnedSite) -
 
 def test_a_receipt_cannot_claim_noise_for_a_task_without_a_budget(site: OwnedSite) -> None:
     site.send(site.start(budget=None), epsilon=0.1, metrics={"loss": 0.5})
-    assert judge(site) == ["No noise", "Not sealed", "Scores without noise"]
+    assert judge(site) == ["No noise", "No secure aggregation", "Scores without noise"]
     assert "stayed at your site" not in site.read("log")
 
 
@@ -107,7 +107,7 @@ def test_what_an_older_agent_did_not_log_is_unknown(site: OwnedSite) -> None:
     fields = {"training": "digits", "uid": UID, "role": "Train", "round": 1, "attempt": 1}
     for _ in range(2):  # the upload was resumed
         log.append(site.root, "result", fields | {"bytes": 5, "epsilon": 1.0, "receipt": "r"})
-    assert judge(site) == ["Noise", "Sealing unknown"]
+    assert judge(site) == ["Noise", "Secure aggregation unknown"]
     assert "1 model update " in site.read("log")
 
 
@@ -134,10 +134,10 @@ def test_a_change_to_the_log_is_noticed_by_a_page_that_is_open(site: OwnedSite) 
 @pytest.mark.parametrize(
     ("holders", "is_read", "verdict"),
     [
-        (["east", "west"], True, "Sealed"),
-        (["east", "west"], None, "Sealing not confirmed"),
-        (None, None, "Sealing not confirmed"),
-        ([], True, "Not sealed"),
+        (["east", "west"], True, "Secure aggregation"),
+        (["east", "west"], None, "Secure aggregation not confirmed"),
+        (None, None, "Secure aggregation not confirmed"),
+        ([], True, "No secure aggregation"),
     ],
 )
 def test_a_request_is_sealed_only_by_the_sites_own_roster(holders, is_read, verdict) -> None:
@@ -145,7 +145,7 @@ def test_a_request_is_sealed_only_by_the_sites_own_roster(holders, is_read, verd
     found = terms.judge_request(build_request(offer(budget=BUDGET, **SEALING)), context)
     assert [finding.verdict for finding in found] == ["Noise", verdict]
     plain = terms.judge_request(build_request(offer()), context)
-    assert [finding.verdict for finding in plain] == ["No noise", "Not sealed"]
+    assert [finding.verdict for finding in plain] == ["No noise", "No secure aggregation"]
 
 
 @pytest.mark.parametrize(

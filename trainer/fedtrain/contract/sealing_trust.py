@@ -11,8 +11,8 @@ MIN_UPDATES = 3
 Trusted = Literal["EitherHolder", "OtherHolder", "EveryHolder", "Coordinator"]
 
 _SENTENCES: dict[Trusted, str] = {
-    "EitherHolder": "Updates stay sealed as long as either key holder is honest.",
-    "OtherHolder": "The coordinator hosts the key holder {}, so updates stay sealed only as long "
+    "EitherHolder": "Updates stay secret as long as either key holder is honest.",
+    "OtherHolder": "The coordinator hosts the key holder {}, so updates stay secret only as long "
     "as the other one is honest.",
     "EveryHolder": "A dishonest coordinator with the key of any one key holder can read single "
     "updates.",

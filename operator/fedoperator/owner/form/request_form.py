@@ -255,7 +255,7 @@ def _list_fields(consent: Consent, spec: ConsentSpec, on_cluster: bool) -> Itera
         yield Field(
             name=_LIVE_LOSS,
             label="Let the coordinator watch the training loss during a round",
-            hint="It stays at your site if updates are sealed, or your list of metrics lacks it.",
+            hint="It stays here with secure aggregation, or if your list of metrics lacks it.",
             value="on" if spec.live_loss else "",
             kind="checkbox",
             is_folded=not spec.live_loss,

@@ -16,7 +16,7 @@ _SHOWN_TRAININGS = 200
 
 _LIMITS = (
     "Your site logs each result before it leaves. It counts the bytes itself, but for their "
-    "content, noise and sealing it relies on the program that you allowed. The log does not have "
+    "content, noise and masking it relies on the program that you allowed. The log does not have "
     "the reports to the coordinator, which give a task's progress and a one-word reason for a "
     "failure, but never an error's text. Nor does it have what a program sends by itself."
 )

@@ -88,17 +88,18 @@ def _judge_budget(allow: Permissions) -> Finding:
         return Finding("Noise", "good", text)
     text = (
         f"Random noise limits what the sum of all updates reveals about any one person to {most}. "
-        "Your site adds only a part of it, so this relies on the sealing and on the other sites. "
-        "The exact terms say what remains if they fail."
+        "Your site adds only a part of it, so this relies on secure aggregation and on the other "
+        "sites. The exact terms say what remains if they fail."
     )
     return Finding("Shared noise", "info", text)
 
 
 def _judge_roster(allow: Permissions, context: RequestContext) -> Finding:
     if allow.roster is None:
-        return Finding("Not sealed", "warn", _SEEN)
+        return Finding("No secure aggregation", "warn", _SEEN)
     if context.key_holders is not None and not context.key_holders:
-        return Finding("Not sealed", "warn", f"{_SEEN} They are signed, which shows who sent them.")
+        text = f"{_SEEN} They are signed, which shows who sent them."
+        return Finding("No secure aggregation", "warn", text)
     trust = guarantee.judge_sealing(context.key_holders or (), context.exposure, context.minimum)
     if context.proposed_roster and not context.is_roster_read:
         text = "The roster says who can open your updates, and you have not accepted it yet."
@@ -110,11 +111,11 @@ def _judge_roster(allow: Permissions, context: RequestContext) -> Finding:
     if context.key_holders is None or not context.is_roster_read:
         claim = "may be" if context.key_holders is None else "are, the coordinator says,"
         text = (
-            f"The updates {claim} sealed so that it sees only their sum. This page cannot confirm "
+            f"The updates {claim} masked so that it sees only their sum. This page cannot confirm "
             "that from your site's own list of keys (the roster), so ask your administrator."
         )
         then = f" {trust.explain()}" if context.key_holders else ""
-        return Finding("Sealing not confirmed", "warn", text + then)
+        return Finding("Secure aggregation not confirmed", "warn", text + then)
     return _explain_sealing(context.key_holders, trust, has_noise=allow.budget is not None)
 
 
@@ -130,8 +131,8 @@ def _explain_sealing(
     if not has_noise:
         text += " Without noise, a dishonest coordinator can learn much by comparing sums."
     if trust.is_weakened:
-        return Finding("Weakly sealed", "warn", text)
-    return Finding("Sealed", "good", text)
+        return Finding("Weak secure aggregation", "warn", text)
+    return Finding("Secure aggregation", "good", text)
 
 
 def judge_sent(sent: Sent, spent: Sequence[Spending]) -> list[Finding]:
@@ -200,15 +201,15 @@ def _judge_sealing(sent: Sent, spent: Sequence[Spending], *, has_noise: bool) ->
     if sent.sealed == sent.updates:
         minimum = min((one.minimum for one in spent if one.minimum), default=None)
         trust = guarantee.judge_sealing(sent.holders, sent.exposure, minimum)
-        start = "Every update was sealed (encrypted) and signed. "
+        start = "Every update was masked (encrypted) and signed. "
         return _explain_sealing(sent.holders, trust, start, has_noise=has_noise)
     if not (seen := sent.updates - sent.sealed - sent.unrecorded):
         text = f"{_count(sent.unrecorded, sent)} left under an older agent, which did not log this."
-        return Finding("Sealing unknown", "warn", text)
+        return Finding("Secure aggregation unknown", "warn", text)
     signed = " They were signed, which shows who sent them." if sent.signed == seen else ""
-    text = f"{_count(seen, sent)} left unsealed, so the coordinator could read each by itself."
+    text = f"{_count(seen, sent)} left unmasked, so the coordinator could read each by itself."
     unknown = f" The log does not say for {sent.unrecorded:,} more." if sent.unrecorded else ""
-    return Finding("Not sealed", "warn", text + signed + unknown)
+    return Finding("No secure aggregation", "warn", text + signed + unknown)
 
 
 def _count(part: int, sent: Sent) -> str:

@@ -20,7 +20,7 @@ def list_measures(training: Training) -> list[str]:
     spec, caveat = training.spec, guarantee.judge_training(training).caveat
     but = f", but {caveat}" if caveat else ""
     measures = [f"privacy budget (epsilon {spec.budget.epsilon:.15g}{but})"] if spec.budget else []
-    measures += ["sealed updates"] if spec.key_holders else []
+    measures += ["secure aggregation"] if spec.key_holders else []
     return measures + (["signatures"] if spec.roster else [])
 
 
@@ -107,7 +107,7 @@ def _describe_sealing(training: Training) -> Cell:
     names = join_names(holders, 3)
     return markup.join(
         [
-            element("b", "Updates are sealed,"),
+            element("b", "Updates are masked,"),
             f" so the coordinator sees only their sum. The key holders are {names}. {trust}",
         ]
     )

@@ -253,7 +253,7 @@ class Trial:
         signs = found.offer.task.role is Role.TRAIN
         signs = signs and self._tools.consents.can_sign(found.offer, self.request.give)
         task = self._stand_in.make_task(found.offer, found.role, model, signs=signs)
-        untried = "Not tried: signing and sealing the update"
+        untried = "Not tried: signing and masking the update"
         if found.offer.task.roster is not None and not signs and untried not in self._findings:
             self._findings.append(untried)
         return task

@@ -28,7 +28,7 @@ from fedtrain.privacy.ledger import Ledger, SharedUpdate
 
 NOT_SEALED = Problem(
     reason="NotSealed",
-    message="the update has only a share of the noise, but is not sealed for the site's roster, so "
+    message="the update has only a share of the noise, but is not masked for the site's roster, so "
     "it was not sent; check the training's image",
 )
 WRONG_SHARE = Problem(

@@ -25,14 +25,14 @@ _WORK = {
     "evaluate": "test the shared model on your data",
     "personalize": "adapt the shared model to your data",
     "alone": "train a comparison model on your data alone",
-    "open": "help to open the sum of the sealed updates",
+    "open": "help to open the sum of the masked updates",
 }
 _LIVE_LOSS = " The coordinator may watch the training loss, unless your other terms keep it here."
 _SEALING = {
-    uploads.SEALED: "sealed and signed",
-    uploads.SIGNED: "signed but not sealed",
-    uploads.PLAIN: "not sealed",
-    None: "sealing not recorded",
+    uploads.SEALED: "signed, with secure aggregation",
+    uploads.SIGNED: "signed, without secure aggregation",
+    uploads.PLAIN: "without secure aggregation",
+    None: "secure aggregation not recorded",
 }
 
 
@@ -62,7 +62,7 @@ def _describe_result(entry: Entry) -> str:
             sent = f"Sent a model update ({size}): {describe_protection(entry)}."
             return f"{sent} {_describe_samples(entry)}{_describe_scores(entry)}"
         case Kind.OPENING:
-            summed = pluralize(read_count(entry, "samples"), "sealed update")
+            summed = pluralize(read_count(entry, "samples"), "masked update")
             return (
                 f"Sent your part of the key that opens the sum of {summed} ({size}). It is not "
                 "computed from your records."

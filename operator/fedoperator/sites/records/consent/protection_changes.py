@@ -46,7 +46,7 @@ def compare_rosters(
     if old == new:
         return
     if new is None:
-        lost = "signed" if old_holders is not None and not old_holders else "signed or sealed"
+        lost = "signed" if old_holders is not None and not old_holders else "signed or masked"
         yield Change("Updates", f"Updates are no longer {lost}: {seen}.", is_weaker=True)
         return
     if old is None:
@@ -55,11 +55,12 @@ def compare_rosters(
     yield Change("Updates", f"The roster is now {new}; it was {old}.")
     may_have_been_sealed = old_holders is None or bool(old_holders)
     if may_have_been_sealed and new_holders is None:
-        text = "It is not known yet whether the new roster seals updates."
+        text = "It is not known yet whether the new roster has secure aggregation."
         yield Change("Updates", text, is_weaker=True)
     elif may_have_been_sealed and not new_holders:
         state = "not" if old_holders is None else "no longer"
-        yield Change("Updates", f"Updates are {state} sealed: {seen}.", is_weaker=True)
+        text = f"Updates are {state} masked by secure aggregation: {seen}."
+        yield Change("Updates", text, is_weaker=True)
     elif new_holders and old_holders is not None and set(new_holders) != set(old_holders):
         text = f"The key holders are now {list_texts(new_holders)}"
         yield Change("Updates", f"{text}; they were {list_texts(old_holders)}.")

@@ -34,7 +34,7 @@ TASKS = {
     "Train": "train",
     "Evaluate": "evaluate",
     "Personalize": "personalize",
-    "Open": "open sealed sums",
+    "Open": "open masked sums",
     "Alone": "train alone",
 }
 
@@ -215,7 +215,8 @@ def _describe_progress(allow: Permissions, spec: ConsentSpec, context: RequestCo
     if not spec.allows_live_loss or is_sealed or allow.only_evaluates:
         return f"{figures}, but not the loss."
     is_open = allow.roster is None or context.key_holders == []
-    return f"{figures}, and the training loss{'' if is_open else ' unless updates are sealed'}."
+    unless = "" if is_open else " unless there is secure aggregation"
+    return f"{figures}, and the training loss{unless}."
 
 
 def _describe_readiness(allow: Permissions, context: RequestContext) -> Iterator[Row]:
@@ -303,18 +304,19 @@ def _describe_protection(allow: Permissions, context: RequestContext) -> str:
     if allow.only_evaluates:
         return "none"
     if allow.roster is None:
-        return "neither signed nor sealed: the coordinator sees each of them"
+        return "unsigned, without secure aggregation: the coordinator sees each of them"
     roster = f"roster {allow.roster}"
     if context.key_holders is None:
-        return f"signed, and sealed only if the {roster} names key holders"
+        return f"signed, with secure aggregation only if the {roster} names key holders"
     if not context.key_holders:
-        return f"signed but not sealed: the coordinator sees each of them ({roster})"
+        return f"signed, without secure aggregation: the coordinator sees each of them ({roster})"
     holders = f"the key holders {quote_all(context.key_holders)}"
     if context.is_roster_read:
-        return f"signed and sealed: the coordinator sees only sums, opened by {holders} ({roster})"
+        seen = f"the coordinator sees only sums, opened by {holders}"
+        return f"signed, with secure aggregation: {seen} ({roster})"
     return (
-        f"signed and sealed, says the coordinator. It sees only sums if `fedtrain keys accept` "
-        f"showed you {holders} for the {roster}"
+        "signed, with secure aggregation, says the coordinator. It sees only sums if "
+        f"`fedtrain keys accept` showed you {holders} for the {roster}"
     )
 
 

@@ -31,7 +31,7 @@ def check_task(task: ParticipantTask, terms: RosterTerms | None = None) -> Itera
     assert task.budget is not None, "no consent covers shared noise without a budget"
     holders = (task.sealing or {}).get("holders") if terms is None else terms.holders
     if task.role is Role.TRAIN and task.sealing is None:
-        yield "shared noise needs sealed updates; set spec.privacy.keyHolders"
+        yield "shared noise needs secure aggregation; set spec.privacy.keyHolders"
     elif isinstance(holders, list | tuple) and len(holders) != 2:
         yield f"shared noise needs a roster with 2 key holders, not {len(holders)}; {_NEW_ROSTER}"
     elif terms is not None and terms.colluders is None:
