@@ -95,6 +95,7 @@ nav:
   - Monitoring: how-to/monitoring.md
   - Queue, debug and back up: how-to/cluster.md
   - Upgrade: how-to/upgrade.md
+  - Upgrade from an older version: how-to/upgrade-older.md
 - Sites:
   - If you coordinate:
     - Train across sites: tutorial/sites.md
@@ -123,6 +124,8 @@ nav:
   - Rules at a site: reference/site-rules.md
   - Glossary: reference/glossary.md
   - Language models: reference/models.md
+  - How recipes train: reference/recipes.md
+  - Scores and verdicts: reference/scores.md
   - Formulas: reference/formulas.md
   - The check of memorization: reference/memorization.md
   - Changelog: CHANGELOG.md
