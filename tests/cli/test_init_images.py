@@ -195,6 +195,30 @@ def test_the_images_beside_a_table_that_is_not_named_are_not_taken(init):
     assert "no image" in init("set/south/all.csv", *QA, code=1)
 
 
+@pytest.mark.parametrize(
+    ("own", "other", "folder"),
+    [
+        ("south.csv", "north/all.csv", "north"),
+        ("south.csv", "north/all.csv", "north/scans"),
+        ("south.csv", "north.csv", "north/scans"),
+        ("south/all.csv", "north/all.jsonl", "north"),
+    ],
+)
+def test_the_folder_of_a_table_that_is_not_named_is_only_taken_on_request(init, own, other, folder):
+    write_set(other, folder)
+    expected = write_set(own, folder)
+    assert "--image-folder" in init(f"set/{own}", *QA, code=1)
+    init(f"set/{own}", *QA, f"--image-folder=set/{folder}")
+    assert read_project() == expected
+
+
+def test_a_table_among_the_scans_does_not_make_init_choose_the_masks(init):
+    write_set("tables/all.csv", "masks", red=200)
+    write_set("scans/metadata.csv", "scans")
+    error = init("set/tables/all.csv", *QA, code=1)
+    assert all(word in error for word in ("set/masks", "set/scans"))
+
+
 @pytest.mark.parametrize("flags", [[], ["--image=image"], ["--image-folder=set"]])
 def test_missing_images_do_not_make_a_training_on_text(init, flags):
     write_set("all.csv", "scans")

@@ -6,7 +6,9 @@ from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
 from fedtrain.errors import DataError
+from fedtrain.recipes.data.compression import strip_compression
 from fedtrain.recipes.data.files import is_ignored
+from fedtrain.recipes.data.formats import COMMON_LAYOUTS, Layout, check_format
 from fedtrain.recipes.data.image_paths import ImagePaths
 from fedtrain.recipes.data.images import BadImage, explain_to_owner
 from fedtrain.recipes.data.reader import Content
@@ -14,6 +16,7 @@ from fedtrain.recipes.splitting.readers import ContentReader
 
 _SAMPLE, _PROBES = 1000, 20
 _DEPTH, _MOST_FOLDERS, _MOST_SHOWN = 3, 2000, 5
+_TABLE_LAYOUTS = COMMON_LAYOUTS - {Layout.DOCUMENT}
 
 
 def locate(
@@ -71,11 +74,21 @@ def _list_fitting(file: Path, names: Sequence[str], other_files: Collection[Path
     home, probes = file.parent.resolve(), names[:: max(1, len(names) // _PROBES)]
     if 2 * len(_find_files(probes, home, home)) >= len(probes):
         return []
-    fitting: dict[Path, set[Path]] = {}
+    free: dict[Path, set[Path]] = {}
+    doubtful: dict[Path, set[Path]] = {}
     for folder in _list_candidates(home):
         found = _find_files(probes, folder, home)
         if 2 * len(found) <= len(probes) or _is_taken(folder, file, other_files):
             continue
+        if _has_other_table(folder, file):
+            doubtful[folder] = found
+        else:
+            free[folder] = found
+    # A doubtful folder is never chosen, but it may be the right one, so it still counts as a rival.
+    if not free:
+        return []
+    fitting: dict[Path, set[Path]] = {}
+    for folder, found in (free | doubtful).items():
         # With links or absolute paths, several folders lead to the same files.
         if not any(found <= one for one in fitting.values()):
             fitting[folder] = found
@@ -83,13 +96,32 @@ def _list_fitting(file: Path, names: Sequence[str], other_files: Collection[Path
 
 
 def _is_taken(folder: Path, file: Path, other_files: Collection[Path]) -> bool:
-    """Whether a folder seems to be another table's, since two sites may name their scans alike."""
+    """Whether a folder belongs to another given file, since sites may name their scans alike."""
     home = file.parent.resolve()
     homes = {home, *(other.parent.resolve() for other in other_files)}
     for nearest in (folder, *folder.parents):
         if nearest in homes:
             return nearest != home
-    return any(folder.glob(f"*{file.suffix}"))
+    return False
+
+
+def _has_other_table(folder: Path, file: Path) -> bool:
+    """Whether a folder on the way from `file` to `folder` has another table, or its name."""
+    home = file.parent.resolve()
+    between = [parent for parent in folder.parents if not home.is_relative_to(parent)]
+    for step in (folder, *between):
+        beside = _list_table_stems(step.parent) - {strip_compression(file).stem}
+        if step.name in beside or _list_table_stems(step):
+            return True
+    return False
+
+
+def _list_table_stems(folder: Path) -> set[str]:
+    return {
+        strip_compression(path).stem
+        for path in folder.glob("*")
+        if not is_ignored(path.name) and check_format(path, _TABLE_LAYOUTS) is None
+    }
 
 
 def _find_files(names: Sequence[str], start: Path, home: Path) -> set[Path]:
