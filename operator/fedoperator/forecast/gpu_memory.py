@@ -227,9 +227,16 @@ class _Step:
         )
 
     def _count_block_activations(self) -> int:
-        return (
-            self.tokens * self._count_saved() + self.adapts_experts * 2 * self.model.block_experts
-        )
+        merged = self.adapts_experts * 2 * self.model.block_experts
+        return self.tokens * self._count_saved() + self._count_masks() + merged
+
+    def _count_masks(self) -> int:
+        """The bytes of the masks that a block's attention saves, which include T5's bias."""
+        rows = self.setup.rows
+        if self.model.encoder:
+            # A decoder also attends to itself. Its padding is not masked, so all rows share a bias.
+            rows += 1 if self.bias else self.setup.rows
+        return self.has_mask * 2 * rows * self.width * (self.bias or self.width)
 
     def _count_activations(self) -> int:
         """The bytes that the forward pass through this stack of blocks leaves behind."""
@@ -239,11 +246,11 @@ class _Step:
         return self.layers * each + self.has_mask * self.tokens * self.width + biases
 
     def _count_saved(self) -> int:
-        """The bytes per token that a block saves for its backward pass."""
+        """The bytes per token that a block saves for its backward pass, without masks."""
         model, family = self.model, self.model.family
-        # With a mask, keys and values are repeated for all heads, and each block has its own mask.
-        repeated = 2 * model.queries + (self.bias or self.width)
-        attention = 2 * (2 * model.queries + (repeated if self.has_mask else 2 * model.keys))
+        # With a mask, keys and values are repeated for all heads.
+        keys = model.queries if self.has_mask else model.keys
+        attention = 2 * (2 * model.queries + 2 * keys)
         attention *= len(model.stacks)  # a decoder also attends to its encoder
         # A gate saves its input, its result and the other factor. GPT-2 spells out its GELU, which
         # saves three tensors in float32 and one in bfloat16.
