@@ -320,7 +320,7 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                    description: When the consent expires. If unset, it lasts until the FederatedConsent
                       is deleted.
                 required:
                 - training
@@ -1177,7 +1177,7 @@ spec:
                         maxLength: 35
                         title: time
                         type: string
-                        description: When the consent expires. By default, it lasts until the FederatedConsent
+                        description: When the consent expires. If unset, it lasts until the FederatedConsent
                           is deleted.
                     required:
                     - training
@@ -1928,7 +1928,7 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                    description: When the consent expires. If unset, it lasts until the FederatedConsent
                       is deleted.
                 required:
                 - training

@@ -76,6 +76,7 @@ def test_a_participant_accepts_the_roster_after_a_telephone_call(three, capsys, 
     assert main(said, ask=lambda _: "yes") == 0
     out = capsys.readouterr().out
     assert "3 key holders: hospital-a, hospital-b, university" in out
+    assert "Fewest updates in an opened sum: 3\n" in out
     folder = three / "hospital-a.identity"
     assert stat.S_IMODE(folder.stat().st_mode) == 0o700
     assert all(stat.S_IMODE(path.stat().st_mode) == 0o600 for path in folder.iterdir())

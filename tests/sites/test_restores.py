@@ -175,6 +175,7 @@ def test_only_the_owner_confirms_and_only_the_training_that_they_answer(site):
     assert eager.check(offer(training="other"), NOW).lacks_consent
     page = OwnerPage(site.root)
     assert "restore from a backup" in page.read()
+    assert "Refuse it if you have been one of its key holders" in page.read()
     page.press("allow")
     assert not eager.check(offer(), NOW).blockers
     assert eager.check(offer(training="other"), NOW).lacks_consent

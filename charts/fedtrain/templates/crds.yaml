@@ -328,7 +328,7 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                    description: When the consent expires. If unset, it lasts until the FederatedConsent
                       is deleted.
                 required:
                 - training
@@ -1185,7 +1185,7 @@ spec:
                         maxLength: 35
                         title: time
                         type: string
-                        description: When the consent expires. By default, it lasts until the FederatedConsent
+                        description: When the consent expires. If unset, it lasts until the FederatedConsent
                           is deleted.
                     required:
                     - training
@@ -1936,7 +1936,7 @@ spec:
                     maxLength: 35
                     title: time
                     type: string
-                    description: When the consent expires. By default, it lasts until the FederatedConsent
+                    description: When the consent expires. If unset, it lasts until the FederatedConsent
                       is deleted.
                 required:
                 - training

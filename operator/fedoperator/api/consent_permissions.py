@@ -152,7 +152,7 @@ class Permissions(Model):
     most: TaskLimits = TaskLimits()
 
     until: Timestamp | None = None
-    """When the consent expires. By default, it lasts until the FederatedConsent is deleted."""
+    """When the consent expires. If unset, it lasts until the FederatedConsent is deleted."""
 
     @property
     def only_evaluates(self) -> bool:

@@ -36,6 +36,8 @@ def describe_roster(roster: Roster, width: int = _WIDTH) -> Iterator[str]:
         yield f"{len(roster.holders)} key holders: {', '.join(roster.holders)}"
         yield judge_sealing(roster.holders).explain()
         yield _UNSEEN
+        if roster.colluders is None:  # otherwise, the terms of shared noise have the minimum
+            yield f"Fewest updates in an opened sum: {roster.minimum}"
         if not roster.signs_tasks:
             yield _OLD_VERSION
     yield f"{len(roster.keys)} participants: {', '.join(roster.keys)}"
