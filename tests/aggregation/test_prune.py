@@ -160,16 +160,15 @@ def deep(folder: Path, levels: int) -> None:
     os.close(fd)
 
 
-@pytest.mark.release
-@pytest.mark.thorough
+@pytest.mark.parametrize("depth", [30, pytest.param(5000, marks=pytest.mark.release)])
 def test_a_folder_of_any_depth_is_removed_with_few_descriptors(
-    root: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    root: Path, depth: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         prune, "TIMEOUT", 600.0
     )  # on a busy machine, pruning may need more than 30 s
-    deep(root / "updates/north/1/1/deep", 5000)
-    deep(root / "updates/south/4/1/deep", 5000)
+    deep(root / "updates/north/1/1/deep", depth)
+    deep(root / "updates/south/4/1/deep", depth)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 10, hard))
     try:

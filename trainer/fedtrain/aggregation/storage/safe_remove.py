@@ -33,7 +33,9 @@ def open_folder(name: str | Path, parent: int | None = None) -> Iterator[int]:
 def list_names(folder: int, deadline: float) -> Iterator[str]:
     """Yield the names in a folder; raise TimeoutError after `deadline` (monotonic seconds)."""
     # Linux's SMB client repeats a descriptor's first listing, so each listing gets a new one.
-    with open_folder(".", folder) as reopened, os.scandir(reopened) as entries:
+    with open_folder(".", folder) as reopened:
+        entries = os.scandir(reopened)  # it keeps its own copy of the descriptor
+    with entries:
         for entry in entries:
             if time.monotonic() > deadline:
                 raise TimeoutError("out of time; the next aggregation removes the rest")
