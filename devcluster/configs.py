@@ -188,6 +188,8 @@ config_path = '{state}/config/certs.d'
 # Without CAP_SYS_RESOURCE a process cannot lower its OOM score, and sandboxes would fail.
 restrict_oom_score_adj = true
 netns_mounts_under_state_dir = true
+# By default it reads the usage of every pod each second, which costs most for finished ones.
+stats_collect_period = '1m'
 
 [{runtime}.cni]
 bin_dirs = ['/usr/lib/cni', '/opt/cni/bin']
