@@ -96,3 +96,10 @@ def test_nested_fields_and_further_documents_leave_other_lines_alone():
     assert yaml_text.replace_documents(text, wanted).replace("\r", "") == (
         "# top\na:\n  b: 1  # stays\n  # about d\n  d: [1]\n  f: '1e3'\n---\n---\ne: 3\n---\ng: 4\n"
     )
+
+
+def test_changing_a_document_does_not_change_the_next_reading_of_its_text():
+    text = "spec: {allow: [Train]}"
+    (first,) = yaml_text.read(text)
+    first["spec"]["allow"].append("Evaluate")
+    assert yaml_text.read(text) == [{"spec": {"allow": ["Train"]}}]

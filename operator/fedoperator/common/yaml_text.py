@@ -1,6 +1,8 @@
 """Reads YAML the way kubectl does, and edits a field without losing the file's comments."""
 
 import contextlib
+import copy
+import functools
 import itertools
 import json
 import re
@@ -78,6 +80,12 @@ _Dumper.add_implicit_resolver(
 
 def load_documents(text: str) -> list[Any]:
     """The documents of a YAML or JSON text, without empty documents. Raises yaml.YAMLError."""
+    return copy.deepcopy(_parse_documents(text))
+
+
+# Parsing in Python is slow, and an agent reads a consent five times for each change of its status.
+@functools.lru_cache(maxsize=4)
+def _parse_documents(text: str) -> list[Any]:
     found = yaml.load_all(_replace_tabs(text), _Loader)
     return [document for document in found if document is not None]
 
