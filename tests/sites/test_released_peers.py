@@ -75,7 +75,10 @@ def environment_of(version: str, folder: Path) -> dict[str, str]:
 def write_training(folder: Path, script: str = SCRIPT, **changes: object) -> None:
     (folder / "north").mkdir()
     (folder / "north" / "key").write_text(key := keys.generate_key())
-    (folder / "train.py").write_text(script)
+    # The site has its own copy, or its consent would list every file of the unpacked releases.
+    (folder / "own").mkdir()
+    for path in ("train.py", "own/train.py"):
+        (folder / path).write_text(script)
     spec = {
         "rounds": ROUNDS,
         "trainer": {"image": "none", "command": ["python", "train.py"]},
@@ -96,7 +99,7 @@ def train(folder: Path, agent: str, gateway: str, **training: Any) -> str:
     """Run the training to its end, and return what the agent printed."""
     write_training(folder, **training)
     address, log = f"127.0.0.1:{local_commands.free_port()}", folder / "north.log"
-    words = ["site", "run", f"http://{address}", "--name=north", "--out=north", "--scripts=."]
+    words = ["site", "run", f"http://{address}", "--name=north", "--out=north", "--scripts=own"]
     with log.open("w") as output:
         process = subprocess.Popen(
             command(*words, "--yes"),
