@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from devcluster import kueue, prometheus, stack
+from devcluster import binaries, kueue, prometheus, stack
 from devcluster.layout import Layout
 from tests.support.e2e import (
     NAMESPACE,
@@ -40,6 +40,7 @@ def apply(kind: str, name: str, **fields: Any) -> None:
 @pytest.fixture(scope="module")
 def image() -> Iterator[str]:
     """The trainers' image, in a cluster whose queue `team` has 1.5 GiB."""
+    binaries.built("kueue")  # first, so that no cluster idles while it compiles
     with own_cluster(Layout()) as created, kueue.running():
         quota = [{"name": "cpu", "nominalQuota": 2}, {"name": "memory", "nominalQuota": "1536Mi"}]
         group = {

@@ -37,7 +37,9 @@ def hub(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "release", [None, *(pytest.param(one, marks=for_release) for one in list_releases(since=3))]
 )
-def test_the_second_training_takes_one_field_and_one_consent(tmp_path, hub, release):
+def test_the_second_training_takes_one_field_and_one_consent(
+    tmp_path, tmp_path_factory, hub, release
+):
     sealing, options = seal(tmp_path)
     spec = an_adapter(tmp_path, "FrozenA") | sealing | {"model": {"base": {"hub": "org/tiny"}}}
     spec["participants"][0] = {"name": "a", "site": "a"}
@@ -48,7 +50,7 @@ def test_the_second_training_takes_one_field_and_one_consent(tmp_path, hub, rele
     sites = [site | {"spec": {"keys": [keys.hash_key(key)]}}]
     address = f"127.0.0.1:{local_commands.free_port()}"
     options.append(f"--listen={address}")
-    paths = PATHS if release is None else unpack_release(release, tmp_path / release)
+    paths = PATHS if release is None else unpack_release(release, tmp_path_factory.mktemp("old"))
     words = ("site", "run", f"http://{address}", "--name=a", "--out=site", "--scripts=.")
     typed = shlex.join(["env", f"PYTHONPATH={paths}", *command(*words, "--identity=a")])
 

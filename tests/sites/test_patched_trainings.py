@@ -117,8 +117,8 @@ def test_key_holders_keep_their_model_while_they_open_a_sum(tmp_path: Path) -> N
         assert_patched(said, ROUNDS - 1)
 
 
-def test_an_agent_from_before_patches_downloads_whole_models(tmp_path: Path) -> None:
-    paths = unpack_release(RELEASED, tmp_path / "old")
+def test_an_agent_from_before_patches_downloads_whole_models(tmp_path, tmp_path_factory):
+    paths = unpack_release(RELEASED, tmp_path_factory.mktemp("old"))
     said = train(tmp_path, {"compression": {"codec": "Int8", "download": "Int2"}}, north=paths)
     assert "patch" not in said["north"].replace(str(tmp_path), "")
     assert_patched(said["south"], ROUNDS - 1)
