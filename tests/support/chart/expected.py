@@ -3,10 +3,11 @@
 import re
 
 SILENT_PANELS = {
-    *("Epsilon", "Privacy budget", "GPU memory"),
+    *("Epsilon", "Privacy budget", "GPU memory", "Repeated records"),
     *("CPU", "Pod memory", "GPU utilization", "GPU memory in use"),
 }
-"""The panels of a training that are empty without a privacy budget, GPUs and other exporters."""
+"""The panels of a training that are empty without a privacy budget, the check of memorization,
+GPUs and other exporters."""
 
 COORDINATOR_COMMANDS = [
     "kubectl get endpointslices",
