@@ -167,7 +167,7 @@ def test_the_reference_lists_exactly_the_metrics_that_are_exported(exported):
 
 def test_only_the_expected_panels_need_a_budget_a_gpu_or_another_exporter(exported):
     available = {name for name in exported if not re.search("_epsilon|_gpu_memory_", name)}
-    asked = expressions("hospitals", "digits", pages=PAGES[:1])
+    asked = list(expressions("hospitals", "digits", pages=PAGES[:1]))
     silent = {one.panel for one in asked if not one.metrics & available}
     # The check of memorization has no metrics of its own, only values of a label.
     silent |= {one.panel for one in asked if "evaluation.memorization" in one.empty}
