@@ -163,7 +163,7 @@ test-cluster: tools $(KERNEL) ## A part of .ci/run: the tests that need Debian, 
 test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulated ones: minutes
 	$(TEST_GPU) -n 2 -m gpu
 
-# On two cores each part can take over an hour, without building its tools.
+# On two cores each part can take hours, without building its tools.
 RELEASE_PARTS = tests cluster lowest newest older newer
 GANG = tests/controller/test_gang_scheduling.py
 TESTED_FILE = .tested
