@@ -23,14 +23,14 @@ def watch(layer, given):
     if isinstance(layer, torch.nn.Linear):
         seen.add(f"<{layer.weight.dtype} on {given[0].device.type}>")
 
-def note_piece(*given, score=pieces.score_logits):
-    seen.add(f"<piece of {len(given[0])}>")
-    return score(*given)
+def note_piece(self, criterion, states, targets, score=pieces.Pieces._score_piece):
+    seen.add(f"<piece of {len(states)}>")
+    return score(self, criterion, states, targets)
 
 def note_step(optimizer, *_):
     seen.update(f"<step in {p.dtype}>" for group in optimizer.param_groups for p in group["params"])
 
-seen, pieces.score_logits = set(), note_piece
+seen, pieces.Pieces._score_piece = set(), note_piece
 torch.nn.modules.module.register_module_forward_pre_hook(watch)
 register_optimizer_step_pre_hook(note_step)
 """
