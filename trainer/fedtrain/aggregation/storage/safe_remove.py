@@ -34,8 +34,8 @@ def list_names(folder: int, deadline: float) -> Iterator[str]:
     """Yield the names in a folder; raise TimeoutError after `deadline` (monotonic seconds)."""
     # Linux's SMB client repeats a descriptor's first listing, so each listing gets a new one.
     with open_folder(".", folder) as reopened:
-        entries = os.scandir(reopened)  # it keeps its own copy of the descriptor
-    with entries:
+        listing = os.scandir(reopened)  # it keeps its own copy of the descriptor
+    with listing as entries:
         for entry in entries:
             if time.monotonic() > deadline:
                 raise TimeoutError("out of time; the next aggregation removes the rest")
