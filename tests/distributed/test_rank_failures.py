@@ -74,6 +74,7 @@ for rnd in rounds(model):
 
 
 @for_release
+@pytest.mark.real_python  # compares interpreters that have different seeds for `hash`
 def test_torchruns_of_one_node_run_side_by_side_and_each_rank_has_its_own_seed(
     exchange: Any, forkrun: Any
 ) -> None:

@@ -166,6 +166,7 @@ def test_another_number_of_ranks_continues_within_rounding(attempts: Attempts) -
 
 
 @for_release
+@pytest.mark.real_python
 def test_a_real_torchrun_does_not_cut_the_saving_short(attempts: Attempts) -> None:
     attempts.write(SCRIPT)
     command = [sys.executable, "-m", "torch.distributed.run", str(attempts.script)]

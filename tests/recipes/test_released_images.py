@@ -114,6 +114,7 @@ def run_training(folder, paths, port, *options):
 
 
 @pytest.mark.usefixtures("published_base")
+@pytest.mark.real_python  # a forked recipe has imported Transformers without torchvision
 def test_it_ends_with_the_released_digest_and_needs_no_new_consent(tmp_path, released):
     folder, port = tmp_path / "training", local_commands.free_port()
     write_scans(tmp_path / "data")

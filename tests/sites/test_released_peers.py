@@ -176,6 +176,7 @@ def test_a_released_gateway_gets_no_record_of_progress(tmp_path: Path, monkeypat
         (BEFORE_0_4, (TODAY, TODAY), 2, [6, 6, 6]),
     ],
 )
+@pytest.mark.real_python  # a fork has imported today's library, whatever the image
 def test_a_private_training_survives_a_kill(agent, images, killed, charged, tmp_path, capfd):
     """Each round has one of the `images`. One is `killed` a step after its checkpoint."""
     paths = [PATHS if one == TODAY else unpack_release(one, tmp_path / "image") for one in images]

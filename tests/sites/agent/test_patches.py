@@ -248,6 +248,7 @@ def finish(agent: Agent, *offers: Offer) -> None:
 
 @pytest.mark.release
 @pytest.mark.linux
+@pytest.mark.real_python  # reads the agent's memory map
 def test_a_site_joins_late_misses_rounds_and_gets_a_bad_patch(agent: Agent) -> None:
     coordinator = agent.coordinator
     with Recorder(coordinator.listening.getsockname()[1]) as relay:
@@ -302,6 +303,7 @@ def find_patcher(agent: Agent) -> int | None:
 
 @for_release
 @pytest.mark.parametrize("victims", ["agent", "agent and patcher", "patcher"])
+@pytest.mark.real_python  # looks for the agent's child
 def test_a_site_is_killed_while_it_applies_a_patch(agent: Agent, victims: str) -> None:
     coordinator = agent.coordinator
     with Relay(coordinator.listening.getsockname()[1], down=True) as relay:

@@ -135,6 +135,7 @@ def test_a_script_that_leaves_its_loop_costs_the_next_task_no_attempt(site: Site
 
 
 @for_release
+@pytest.mark.real_python  # a fork's pid is never among the agent's processes
 def test_a_cancelled_task_ends_its_processes_and_the_next_gets_new_ones(site: Site) -> None:
     site.start(ROUND_2="hang")
     first, hanging = site.train(1), site.offer(2)

@@ -76,6 +76,7 @@ def test_requests_without_an_id_neither_are_refused_nor_displace_an_agent(
 
 @pytest.mark.release
 @pytest.mark.processes
+@pytest.mark.real_python  # pauses the agent with SIGSTOP
 def test_a_clone_is_refused_both_ends_are_told_and_a_moved_agent_takes_over(tmp_path: Path) -> None:
     with coordinating(tmp_path / "run") as gateway:
         clone, first = Agent(gateway, tmp_path / "clone"), Agent(gateway, tmp_path / "first")
