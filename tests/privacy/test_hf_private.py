@@ -361,8 +361,10 @@ def test_trainers_and_data_that_the_budget_does_not_cover_are_refused(script):
 
 
 PREPARING = """
-import datasets, trl
-from tests.support.recipes.sft import a_model, a_tokenizer
+from fedtrain.common.short_process import import_quickly
+with import_quickly():
+    import datasets, trl.trainer.sft_trainer
+    from tests.support.recipes.sft import a_model, a_tokenizer
 tokenizer = a_tokenizer()
 tokenizer.model_max_length = 4
 rows = datasets.Dataset.from_list([{"prompt": "w5 w6 w7 w8 w1", "completion": "7 w9"}] * 137)

@@ -31,7 +31,7 @@ from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.sft import Site, distance, write_script
 from tests.support.recipes.templates import a_chat
-from tests.support.tiers import for_release
+from tests.support.tiers import for_release, some
 
 pytestmark = pytest.mark.thorough
 
@@ -81,6 +81,7 @@ def test_the_first_loss_is_that_of_trl(site, tmp_path):
     assert site.exchange.receipt(task).metrics["loss"] == pytest.approx(loss, abs=1e-4)
 
 
+@pytest.mark.parametrize("site", some(FAMILIES, of=2), indirect=True)
 @pytest.mark.parametrize("shuffled", [False, pytest.param(True, marks=for_release)])
 def test_a_task_is_learned_only_if_the_images_tell_the_answer(
     site, tmp_path, monkeypatch, shuffled

@@ -93,16 +93,22 @@ def test_the_adapter_the_merged_model_and_predict_agree(site, tmp_path, predict,
 
 
 @pytest.mark.parametrize("reading", [2, 3], ids=["began earlier", "continues an earlier one"])
-def test_a_model_that_was_trained_as_its_text_model_stays_one(site, tmp_path, predict, reading):
+@pytest.mark.parametrize("tokens", [NEW_TOKENS, pytest.param(None, marks=for_release)])
+def test_a_model_that_was_trained_as_its_text_model_stays_one(
+    site, tmp_path, predict, reading, tokens
+):
+    words = [f"--max-new-tokens={tokens}"] if tokens else []
     save_family(BY_NAME["Qwen3.5"], site.base)
     with site.patch.context() as patch:
         patch.setattr(history, "READING", reading)
         patch.setattr(recipe, "choose_class", lambda *_: transformers.AutoModelForCausalLM)
-        publish(site, "--lora")
+        publish(site, "--lora", *words)
     site.run(task := site.task(steps=1))
     assert site.update(task).any()
     (file := tmp_path / "new.jsonl").write_text('{"prompt": "w5"}\n')
-    answer = json.loads(predict(site.out, file, "--max-new-tokens=256").out)["prediction"]
+    limit = f"--max-new-tokens={tokens or 256}"  # the card's default
+    answer = json.loads(predict(site.out, file, limit).out)["prediction"]
+    assert answer
     assert answer == run_card(site.out, "w5")
 
 

@@ -28,15 +28,15 @@ from fedtrain.recipes.training.private import PrivateLoop
 from fedtrain.recipes.training.runner import ModelRunner
 from tests.support.recipes.classifier import LABELS, an_encoder, save_base
 from tests.support.recipes.parts import build_recipe, create_encoder
+from tests.support.tiers import crossed, for_release
 
 pytestmark = pytest.mark.promise
 
 ENCODERS, DECODERS = ("bert", "roberta", "xlm-roberta"), ("llama", "qwen2", "qwen3")
 PAD, POISON = 1, 77
 CASES = [
-    *((family, TextClassification, ()) for family in ENCODERS + DECODERS),
-    *((family, TokenClassification, ()) for family in ENCODERS + DECODERS),
-    *((family, SFT, ()) for family in DECODERS),
+    *crossed(ENCODERS, [TokenClassification, TextClassification], [()]),
+    *crossed(DECODERS, [SFT, TokenClassification, TextClassification], [()]),
     ("bert", TextClassification, ("--multi-label",)),
     ("bert", FrozenTextClassification, ("--freeze-base",)),
 ]
@@ -142,7 +142,7 @@ def test_a_gradient_is_that_of_an_ordinary_pass_and_has_the_same_bits_in_any_com
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("family", "kind"), [("bert", TextClassification), ("llama", SFT)])
-@pytest.mark.parametrize("threads", [1, 3])
+@pytest.mark.parametrize("threads", [pytest.param(1, marks=for_release), 3])
 def test_one_person_moves_the_sum_by_the_clipping_norm_with_any_number_of_threads(
     tmp_path, request, family, kind, threads
 ):
@@ -183,16 +183,15 @@ def test_a_library_that_rounds_by_the_size_of_the_batch_changes_nothing(
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("family", "kind"), [("bert", TextClassification), ("llama", SFT)])
-@pytest.mark.parametrize("fault", [math.nan, math.inf, MemoryError])
-def test_a_record_that_overflows_or_fails_leaves_the_others_as_they_are(
-    tmp_path, family, kind, fault
-):
+@pytest.mark.parametrize(
+    ("family", "fault"), crossed(["bert", "llama"], [math.nan, math.inf, MemoryError])
+)
+def test_a_record_that_overflows_or_fails_leaves_the_others_as_they_are(tmp_path, family, fault):
     def fail(_, given):
         if POISON in given[0]:
             raise fault
 
-    trainer = a_trainer(tmp_path, family, kind)
+    trainer = a_trainer(tmp_path, family, TextClassification if family == "bert" else SFT)
     embedding, records = trainer.recipe.model.get_input_embeddings(), make_records(trainer)
     without = add(trainer, records)
     assert max(without.sizes) > 1
@@ -348,8 +347,7 @@ def make_prompts(trainer, lengths=(8, 9, 13, 15, 19, 19, 20, 23, 31, 32)):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("family", DECODERS)
-@pytest.mark.parametrize("system", [SYSTEM, "--system-prompt=w5 w6"])
+@pytest.mark.parametrize(("family", "system"), crossed(DECODERS, [SYSTEM, "--system-prompt=w5 w6"]))
 def test_with_a_cached_prefix_a_gradient_has_the_same_bits_in_any_company(tmp_path, family, system):
     trainer = a_trainer(tmp_path, family, SFT, [system, "--cache-prefix"])
     # With the shorter prefix, records with and without it have the same widths.

@@ -15,7 +15,7 @@ from fedtrain.recipes.sft import recipe
 from tests.support.recipes.images import ImageSite
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.vision_families import BUILDERS
-from tests.support.tiers import for_release
+from tests.support.tiers import crossed, for_release
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore:::bitsandbytes")]
 
@@ -81,7 +81,9 @@ def watch_quantized(patch):
     return seen
 
 
-@pytest.mark.parametrize("parameters", [{}, NF4], ids=["plain", "NF4"])
+@pytest.mark.parametrize(
+    ("site", "parameters"), crossed(list(PUBLISHED), [{}, NF4]), indirect=["site"]
+)
 def test_lora_merges_in_blocks_and_keeps_the_names_and_the_tower(
     site, tmp_path, capsys, parameters
 ):

@@ -26,6 +26,7 @@ from tests.support.privacy.language import BATCH, ORDINARY, PATIENTS, watch_step
 from tests.support.recipes.parts import build_recipe, create_encoder
 from tests.support.recipes.sft import SIZES, Site, limit_memory
 from tests.support.recipes.templates import CHATML, a_chat, a_chat_tokenizer, read_template
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.thorough
 
@@ -187,7 +188,7 @@ def test_lora_trains_the_unlearned_tokens_that_the_template_writes_into_answers(
     assert list_trained_rows(site) == rows
 
 
-@pytest.mark.parametrize("tied", [False, True])
+@pytest.mark.parametrize("tied", [pytest.param(False, marks=for_release), True])
 def test_lora_learns_an_answer_that_needs_unlearned_tokens(site, tied):
     options = {"template": read_template("qwen3"), "added": MARKERS, "tied": tied}
     save_base(site, untrained=[THINK, THINK + 1], **options)
@@ -220,7 +221,7 @@ def test_an_image_that_lacks_the_rows_is_told_to_upgrade(site, untrained):
     assert "upgrade" in old_image.explain_failure(problem).message
 
 
-@pytest.mark.release
+@for_release
 @pytest.mark.parametrize(("missing", "accuracy"), [(0, 1), (1, 0), (30, 0)])
 def test_a_record_that_was_cut_does_not_count_as_right(site, tmp_path, missing, accuracy):
     save_base(site)

@@ -32,7 +32,8 @@ def load(tmp_path):
     def load(name, content, label_map=None, labels=("disease", "drug"), **options):
         if content is not None:
             (tmp_path / name).write_bytes(content.encode() if isinstance(content, str) else content)
-        options = DataOptions(**{"files": (name,)} | options)
+        # With a budget, each call first rehearses a text that grows with `max_length`.
+        options = DataOptions(**{"files": (name,), "max_length": 128} | options)
         encoder = a_tag_encoder(get_tokenizer(), options, labels, label_map, CLASSES)
         load.log = []
         splits = prepare_splits(tmp_path, options, encoder, tmp_path / ".c", log=load.log.append)

@@ -71,6 +71,8 @@ def write_colors(folder, name, count, *, shuffled=False):
 class ImageSite(Site):
     def __init__(self, folder, patch, family="gemma3"):
         super().__init__(folder, patch)
+        # Each task makes up a large image, which a tiny model's processor would only shrink.
+        patch.setattr("fedtrain.recipes.sft.images.processor._LARGE", 256)
         for file in self.base.iterdir():
             file.unlink()
         save_vision_model(self.base, family)

@@ -1,5 +1,6 @@
 """Builds a tiny model, a tokenizer and a participant's data for the SFT recipe."""
 
+import gc
 import json
 import os
 from collections.abc import Callable
@@ -87,6 +88,9 @@ class Site:
         with self.patch.context() as patch:
             patch.setattr(TaskSource, "is_resident", len(tasks) > 1)
             patch.setattr(TaskSource, "tasks", lambda _: iter(tasks))
+            # The recipe creates its optimizer in this call, so `rounds` need not look for it
+            # among the millions of objects that pytest has frozen.
+            patch.setattr(gc, "get_freeze_count", lambda: 0)
             script.run_recipe(self.kind, [*self.words, *words])
 
     def update(self, task: ParticipantTask) -> np.ndarray:
@@ -102,6 +106,7 @@ class Site:
 def write_script(site: Site, *, bf16: bool = False, setup: str = "") -> str:
     """A script that runs the site's recipe, with the same numbers on every machine."""
     return (
+        "import transformers\n"  # so that `--fork` picks a server that has imported it
         f"from {site.kind.__module__} import {site.kind.__name__} as Kind\n"
         "from fedtrain.recipes.training import script\n"
         f"script.has_fast_bf16 = lambda: {bf16}\n{setup}\nscript.run_recipe(Kind)\n"
