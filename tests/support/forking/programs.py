@@ -2,6 +2,11 @@
 
 import os
 
+CHOICE_ENV = "FORK_IN_TESTS"
+FORKED, REAL = {CHOICE_ENV: "yes"}, {CHOICE_ENV: "no"}
+"""Add one to a program's environment to decide for it and its children, whatever the test's marks.
+Without `--fork`, neither has an effect."""
+
 _LIBRARY = ("fedtrain.participant.loop", "numpy.random")
 _TORCH = (*_LIBRARY, "torch._dynamo", "fedtrain.participant.reset")  # optimizers need _dynamo
 _TRANSFORMERS = (*_TORCH, "peft", "transformers.models.llama.modeling_llama")
@@ -19,6 +24,8 @@ IMPORTS = {
         "fedoperator.local.runner",
         "fedoperator.sites.agent.run_local",
     ),
+    "gateway": ("fedoperator.sites.gateway.__main__",),
+    "agent": ("fedoperator.sites.agent.__main__",),
     "launcher": ("fedtrain.launch",),
     "numpy": (*_LIBRARY, "fedtrain.aggregation.entrypoint", "fedtrain.hub.server"),
     "torch": (*_TORCH, "torch.distributed.run"),
@@ -45,9 +52,13 @@ _MODULES = {
     "fedtrain.hf": "transformers",
     "torch.distributed.run": "torch",
 }
-"""The gateway is not among them, because it signals its parent and ends with it."""
+_ON_REQUEST = {"fedoperator.sites.gateway": "gateway", "fedoperator.sites.agent": "agent"}
+"""These need `FORKED`, because tests pause them and measure their memory, and because a forked
+gateway could not wake the `fedtrain run` that started it."""
 _SCRIPTS = {
     "transformers": "transformers",
+    "peft": "transformers",
+    "fedtrain.recipes": "transformers",  # the recipes' own server has hidden torchvision
     "torch": "torch",
     "fedoperator": "operator",
     "fedtrain": "numpy",
@@ -79,9 +90,11 @@ def choose_server(words: list[str], environment: dict[str, str], root: str) -> s
     kind = None
     if len(program) > 1 and program[0] == "-m":
         kind = _MODULES.get(program[1])
+        if environment.get(CHOICE_ENV) == "yes":
+            kind = _ON_REQUEST.get(program[1], kind)
     elif program and program[0].endswith(".py") and os.path.isfile(program[0]):
         kind = _choose_for_script(program[0])
-    if kind == "operator":
+    if kind in ("operator", "gateway", "agent"):
         return kind if f"{root}/operator" in paths else None
     # A fork would lose the threads that numpy and torch otherwise start.
     return kind if kind == "launcher" or environment.get("OMP_NUM_THREADS") == "1" else None
@@ -99,7 +112,8 @@ def _choose_for_script(path: str) -> str | None:
     if "getppid" in text:  # it would signal its server, and so end the forks of other tests
         return None
     lines = [line for line in text.splitlines() if line.startswith(("import ", "from "))]
-    imported = {line.split()[1].partition(".")[0].rstrip(",") for line in lines}
+    modules = [line.split()[1].rstrip(",").split(".") for line in lines]
+    imported = {".".join(parts[:depth]) for parts in modules for depth in (1, 2)}
     return next((kind for package, kind in _SCRIPTS.items() if package in imported), None)
 
 

@@ -106,7 +106,6 @@ class Site:
 def write_script(site: Site, *, bf16: bool = False, setup: str = "") -> str:
     """A script that runs the site's recipe, with the same numbers on every machine."""
     return (
-        "import transformers\n"  # so that `--fork` picks a server that has imported it
         f"from {site.kind.__module__} import {site.kind.__name__} as Kind\n"
         "from fedtrain.recipes.training import script\n"
         f"script.has_fast_bf16 = lambda: {bf16}\n{setup}\nscript.run_recipe(Kind)\n"
