@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.forking.programs import FORKED
 from tests.support.local.federation import Federation, three
 
 
@@ -43,7 +44,7 @@ def undisturbed(tmp_path_factory: pytest.TempPathFactory) -> Federation:
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
             with contextlib.closing(Federation(folder)) as made:
-                result = made.like_undisturbed(keep={"last": 100, "updates": 100}).run()
+                result = made.like_undisturbed(keep={"last": 100, "updates": 100}).run(**FORKED)
             assert result.returncode == 0, result.stderr
             said.write_text(result.stdout)
     return Federation(folder)

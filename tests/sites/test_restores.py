@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.harness.coordinator import Coordinator, coordinating, until
+from benchmarks.harness.coordinator import Coordinator, until
 from fedoperator.cli.main import main
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.gateway import site_status_file
@@ -19,6 +19,8 @@ from fedoperator.sites.gateway.site_records import SiteRecords
 from fedoperator.sites.records import account
 from fedoperator.sites.records.consent import shown_request
 from fedoperator.sites.records.restores import Loss, Tokens
+from tests.support.forking.gateway import fork_gateway
+from tests.support.forking.programs import REAL
 from tests.support.sites.agent import HURRIED, SCRIPT, Agent, is_over, over, reason
 from tests.support.sites.audit_logs import read_events
 from tests.support.sites.offers import NOW
@@ -28,8 +30,7 @@ from tests.support.sites.privacy_limits import offer
 
 __all__ = ["site"]
 
-# A backup is taken while the agent is paused, and SIGSTOP does not reach a forked agent.
-pytestmark = [pytest.mark.promise, pytest.mark.real_python]
+pytestmark = pytest.mark.promise
 
 LOST = "f" * 32
 NEXT_UID = "5f0c1d2e-0000-4000-8000-000000000000"
@@ -200,7 +201,8 @@ class Study:
         self.hold = agent.home / "hold"
         (agent.home / "scripts/train.py").write_text(SCRIPT.replace("time.sleep(", HOLD))
         self.first = self.offer()
-        agent.start(HOLD=str(self.hold))
+        # A backup is taken while the agent is paused, and SIGSTOP does not reach a forked agent.
+        agent.start(HOLD=str(self.hold), **REAL)
         until(lambda: reason(agent, self.first) == "ConsentMissing", 60)
 
     def offer(self) -> Offer:
@@ -286,8 +288,8 @@ def test_nothing_leaves_after_a_restore_in_the_same_or_the_next_training(
 ):
     tokens = tmp_path / "gateway-tokens"
     with (
-        coordinating(tmp_path / "same", tokens=tokens) as same,
-        coordinating(tmp_path / "next", tokens=tokens, training="next", uid=NEXT_UID) as later,
+        fork_gateway(tmp_path / "same", tokens=tokens) as same,
+        fork_gateway(tmp_path / "next", tokens=tokens, training="next", uid=NEXT_UID) as later,
     ):
         agent = Agent(same, tmp_path / "site", program=(*HURRIED, "fedoperator.cli"))
         try:

@@ -31,6 +31,8 @@ def main(root: str, sockets: str, context: str) -> None:
         entries = os.fsdecode(file.read()).split("\0")
     environment = dict(entry.split("=", 1) for entry in entries if "=" in entry)
     wants_real = os.path.exists(os.path.join(os.path.dirname(python), REAL_FILE))
+    if programs.CHOICE_ENV in environment:
+        wants_real = environment[programs.CHOICE_ENV] == "no"
     has_terminal = any(map(os.isatty, range(3)))
     if not wants_real and not has_terminal and describe_context() == context:
         kind = programs.choose_server(words, environment, root)

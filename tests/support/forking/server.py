@@ -110,6 +110,7 @@ def become(request: dict[str, Any], fds: list[int]) -> NoReturn:
     try:
         _take_over(request, fds)
         _renew_randomness()
+        _renew_kubeconfig()
         _run(request["words"])
         code = 0
     except SystemExit as end:
@@ -156,6 +157,14 @@ def _renew_randomness() -> None:
     if transport := sys.modules.get("fedoperator.sites.agent.transport.client"):
         assert transport._AGENT_ID
         transport._AGENT_ID = secrets.token_hex(16)
+
+
+def _renew_kubeconfig() -> None:
+    """The Kubernetes clients read KUBECONFIG at import, but each test's agent has its own."""
+    for name in ("kubernetes.config.kube_config", "kubernetes.aio.config.kube_config"):
+        if name in sys.modules and "KUBECONFIG" in os.environ:
+            assert hasattr(sys.modules[name], "KUBE_CONFIG_DEFAULT_LOCATION")
+            sys.modules[name].KUBE_CONFIG_DEFAULT_LOCATION = os.environ["KUBECONFIG"]
 
 
 def _run(words: list[str]) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.harness.coordinator import PATHS, Coordinator, coordinating, receipt_of
+from benchmarks.harness.coordinator import PATHS, Coordinator, receipt_of
 from fedoperator.client.kube import KubeClient
 from fedoperator.kube import errors
 from fedoperator.owner.cluster_site import ClusterSite
@@ -19,6 +19,8 @@ from fedoperator.sites.agent.network.probe_job import ADDRESS_ENV
 from fedoperator.sites.records.consent import coverage, specs
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
+from tests.support.forking.gateway import fork_gateway
+from tests.support.forking.programs import FORKED, REAL
 from tests.support.sites.cluster_gateway import until
 
 IMAGE = f"registry.example.com/digits@sha256:{'a' * 64}"
@@ -40,6 +42,7 @@ class ClusterAgent:
         self.kubeconfig = folder / "kubeconfig"
         self.claim = folder / "claim"
         self.process: subprocess.Popen[bytes] | None = None
+        self.is_real = False
         self.options: dict[str, object] = {}
         """Further flags of the agent."""
 
@@ -62,7 +65,7 @@ class ClusterAgent:
         with (self.folder / "agent.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", *program, *arguments],
-                env=os.environ | own,
+                env=os.environ | own | (REAL if self.is_real else FORKED),
                 stdout=log,
                 stderr=log,
             )
@@ -79,6 +82,7 @@ class ClusterAgent:
     def peak(self) -> int:
         """The largest amount of memory that the agent has used so far, in bytes."""
         assert self.process is not None
+        assert self.is_real, "this would measure the client of a fork"
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return 1024 * int(status.partition("VmHWM:")[2].split()[0])
 
@@ -139,7 +143,7 @@ class ClusterAgent:
 
 @pytest.fixture
 def coordinator(tmp_path: Path) -> Iterator[Coordinator]:
-    with coordinating(tmp_path / "run") as started:
+    with fork_gateway(tmp_path / "run") as started:
         started.know("north")
         yield started
 
@@ -150,13 +154,15 @@ async def working(
     coordinator: Coordinator,
     admin: Path,
     folder: Path,
+    *,
+    is_real: bool = False,
     **options: object,
 ) -> AsyncIterator[ClusterAgent]:
     """An agent of a site that runs until the end of the `with` block. admin: the kubeconfig of the
-    API server's administrator.
+    API server's administrator. is_real: whether it needs a real interpreter despite `--fork`.
     """
     made = ClusterAgent(harness, coordinator, admin, folder)
-    made.options = options
+    made.options, made.is_real = options, is_real
     account = await rbac.account(harness, made.admin.read_text(), "agent", rbac.AGENT)
     made.kubeconfig.write_text(account)
     (folder / "key").write_text(coordinator.keys["north"])
@@ -169,8 +175,10 @@ async def working(
 
 
 @pytest.fixture
-async def agent(harness, kubectl, coordinator, tmp_path) -> AsyncIterator[ClusterAgent]:
-    async with working(harness, coordinator, kubectl.kubeconfig, tmp_path) as made:
+async def agent(harness, kubectl, coordinator, tmp_path, request) -> AsyncIterator[ClusterAgent]:
+    """An agent that may be forked, unless the test reads its `peak`."""
+    is_real = "peak" in request.function.__code__.co_names
+    async with working(harness, coordinator, kubectl.kubeconfig, tmp_path, is_real=is_real) as made:
         yield made
 
 
