@@ -1,6 +1,7 @@
 """Checks rules for all documents that the chart renders, for both branches of all conditionals."""
 
 import functools
+import json
 import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -257,7 +258,7 @@ def text_of(helm: Callable[..., str], tmp_path_factory) -> Callable[[Document], 
             "  key: [0-9A-Za-z]{86}==", "", text
         )  # without the site's key, which is random
 
-    return lambda values: rendering(yaml.safe_dump(values))
+    return lambda values: rendering(json.dumps(values, sort_keys=True))
 
 
 @pytest.mark.parametrize(("version", "good"), [("1.31.9", False), ("1.32.0", True)])
@@ -317,8 +318,8 @@ def test_names_made_of_digits_stay_text(helm: Callable[..., str], everywhere: st
     words += ["--set-string", ",".join(f"{name}={value}" for name, value in DIGITS)]
     words += ["--set-string", "tracking.mlflow.uri=http://m"]
     text = helm("template", "r", CHART, "--namespace", "1234", *words)
-    for document in yaml.load_all(text, yaml.CSafeLoader):
-        if document and document["kind"] not in GENERATED:
+    for document in loaded(text):
+        if document["kind"] not in GENERATED:
             numbers = set(_numbers(document))
             assert not numbers & {1234, 123, 17, 42, 7}, document["kind"]
 

@@ -398,6 +398,7 @@ def test_an_unused_passage_gets_a_warning_with_its_flag(init):
     assert read_spec()["recipe"]["learningRate"] == 0.0006  # for the multilingual default
 
 
+@pytest.mark.thorough
 def test_the_preview_shows_a_record_and_decides_the_length_and_the_rate(init, monkeypatch):
     monkeypatch.setattr(sdk, "run", run_program)
     flags = ("--context=input", "--system-prompt=Be brief.", "--no-alone", save_model())
@@ -420,6 +421,7 @@ def test_records_beyond_the_models_context_get_the_recipes_warning(init):
     assert "warning: recipe.data.files: 48 of 48 records lose text at maxLength 128" in printed
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("flags", "said"),
     [
@@ -478,6 +480,7 @@ def test_a_file_that_a_language_model_would_misread_is_refused(init, record, fla
     assert cause in " ".join(init(write_lines(records), *flags, code=1).split())
 
 
+@pytest.mark.thorough
 def test_the_longest_record_decides_the_length_even_if_the_sample_misses_it(init):
     records = [{"prompt": f"q {n}", "completion": "a"} for n in range(3000)]
     records[1501]["prompt"] = "x" * 900

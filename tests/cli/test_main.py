@@ -176,6 +176,7 @@ def test_the_aggregators_time_has_a_suitable_unit(
     assert "e+" not in line
 
 
+@pytest.mark.real_python  # its locale would need a fork server of its own
 def test_an_ascii_terminal_gets_the_message_too(tmp_path: Path) -> None:
     file = tmp_path / "federation.yaml"
     file.write_text("größe: 1\n", encoding="utf-8")
