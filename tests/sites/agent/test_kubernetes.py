@@ -37,6 +37,7 @@ pytestmark = pytest.mark.apiserver
 
 
 @pytest.mark.promise
+@pytest.mark.real_python  # it measures the agent's memory
 async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator(agent):
     offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
     missing = await agent.told(offer, "ConsentMissing")

@@ -41,6 +41,7 @@ IMPORTS = {
 _MODULES = {
     "fedoperator.cli": "operator",
     "fedoperator.cli.main": "operator",
+    "fedoperator.sites.agent": "agent",
     "fedtrain.launch": "launcher",
     "fedtrain.aggregation": "numpy",
     "fedtrain.export": "numpy",
@@ -52,9 +53,9 @@ _MODULES = {
     "fedtrain.hf": "transformers",
     "torch.distributed.run": "torch",
 }
-_ON_REQUEST = {"fedoperator.sites.gateway": "gateway", "fedoperator.sites.agent": "agent"}
-"""These need `FORKED`, because tests pause them and measure their memory, and because a forked
-gateway could not wake the `fedtrain run` that started it."""
+_ON_REQUEST = {"fedoperator.sites.gateway": "gateway"}
+"""The gateway needs `FORKED`, because tests pause it and measure its memory, and because a forked
+one could not wake the `fedtrain run` that started it."""
 _SCRIPTS = {
     "transformers": "transformers",
     "peft": "transformers",

@@ -20,7 +20,6 @@ from fedoperator.sites.records.consent import coverage, specs
 from tests.support.controller import rbac
 from tests.support.controller.harness import ControllerHarness, Object
 from tests.support.forking.gateway import fork_gateway
-from tests.support.forking.programs import FORKED, REAL
 from tests.support.sites.cluster_gateway import until
 
 IMAGE = f"registry.example.com/digits@sha256:{'a' * 64}"
@@ -42,7 +41,6 @@ class ClusterAgent:
         self.kubeconfig = folder / "kubeconfig"
         self.claim = folder / "claim"
         self.process: subprocess.Popen[bytes] | None = None
-        self.is_real = False
         self.options: dict[str, object] = {}
         """Further flags of the agent."""
 
@@ -65,7 +63,7 @@ class ClusterAgent:
         with (self.folder / "agent.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", *program, *arguments],
-                env=os.environ | own | (REAL if self.is_real else FORKED),
+                env=os.environ | own,
                 stdout=log,
                 stderr=log,
             )
@@ -82,7 +80,8 @@ class ClusterAgent:
     def peak(self) -> int:
         """The largest amount of memory that the agent has used so far, in bytes."""
         assert self.process is not None
-        assert self.is_real, "this would measure the client of a fork"
+        libraries = Path(f"/proc/{self.process.pid}/maps").read_text()
+        assert "aiohttp" in libraries, "this is the client of a fork; mark the test `real_python`"
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return 1024 * int(status.partition("VmHWM:")[2].split()[0])
 
@@ -154,15 +153,13 @@ async def working(
     coordinator: Coordinator,
     admin: Path,
     folder: Path,
-    *,
-    is_real: bool = False,
     **options: object,
 ) -> AsyncIterator[ClusterAgent]:
     """An agent of a site that runs until the end of the `with` block. admin: the kubeconfig of the
-    API server's administrator. is_real: whether it needs a real interpreter despite `--fork`.
+    API server's administrator.
     """
     made = ClusterAgent(harness, coordinator, admin, folder)
-    made.options, made.is_real = options, is_real
+    made.options = options
     account = await rbac.account(harness, made.admin.read_text(), "agent", rbac.AGENT)
     made.kubeconfig.write_text(account)
     (folder / "key").write_text(coordinator.keys["north"])
@@ -175,10 +172,8 @@ async def working(
 
 
 @pytest.fixture
-async def agent(harness, kubectl, coordinator, tmp_path, request) -> AsyncIterator[ClusterAgent]:
-    """An agent that may be forked, unless the test reads its `peak`."""
-    is_real = "peak" in request.function.__code__.co_names
-    async with working(harness, coordinator, kubectl.kubeconfig, tmp_path, is_real=is_real) as made:
+async def agent(harness, kubectl, coordinator, tmp_path) -> AsyncIterator[ClusterAgent]:
+    async with working(harness, coordinator, kubectl.kubeconfig, tmp_path) as made:
         yield made
 
 
