@@ -7,16 +7,15 @@ command line. The recipe is not imported early, since that would change how it s
 import os
 import sys
 import time
+from importlib.machinery import PathFinder, SourceFileLoader
 
 
-class TimingFinder:
+class TimingLoader(SourceFileLoader):
     """Wraps `OrdinaryLoop._take_step` once its module has loaded."""
 
-    def find_spec(self, name, path, target=None):
-        if name != "fedtrain.recipes.training.private":  # the module that is imported next
-            return
-        sys.meta_path.remove(self)
-        loop = sys.modules["fedtrain.recipes.training.ordinary"].OrdinaryLoop
+    def exec_module(self, module):
+        super().exec_module(module)
+        loop = module.OrdinaryLoop
         take_step = loop._take_step
 
         def take_timed_step(*arguments):
@@ -27,6 +26,15 @@ class TimingFinder:
             return loss, tokens
 
         loop._take_step = take_timed_step
+
+
+class TimingFinder:
+    def find_spec(self, name, path, target=None):
+        if name != "fedtrain.recipes.training.ordinary":
+            return None
+        spec = PathFinder.find_spec(name, path)
+        spec.loader = TimingLoader(name, spec.origin)
+        return spec
 
 
 if "fedtrain.recipes.sft" in sys.orig_argv:
