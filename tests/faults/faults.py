@@ -21,7 +21,8 @@ class Fault:
     `at` is the number of the write, request, list or event that the fault hits, from 1.
 
     - `kill`: the operator dies at `position` of a write. With `stranger`, the next operator has
-      another identity, and must wait for the lease to expire.
+      another identity, and must wait for the lease to expire. With `listed_before`, its first
+      `code` lists of Jobs repeat the last one before that write.
     - `lose`: the proxy drops the reply to a write.
     - `answer`: the proxy answers a request with `code` in the API server's place.
     - `delay`: a request takes `seconds`.
@@ -37,9 +38,14 @@ class Fault:
     at: int
     position: str = ""
     stranger: bool = False
+    listed_before: int = 0
     code: int = 0
     seconds: float = 0.0
     age: int = 0
+
+    @property
+    def gives_old_lists(self) -> bool:
+        return self.kind == "stale" or self.listed_before > 0
 
     def __str__(self) -> str:
         what = {

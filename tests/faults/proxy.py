@@ -70,6 +70,8 @@ class Proxy:
             self._due[COUNTED[fault.kind]][fault.at].append(fault)
         self.old_lists = 0
         """How many of the next lists of Jobs the proxy answers with the previous answer."""
+        self._early_list: bytes | None = None
+        """The answer that they get instead if a kill has `listed_before`."""
         self._ending = False
         self._operator = 0
         """Number of the present operator, counted from the first."""
@@ -112,6 +114,8 @@ class Proxy:
         due = self._due[what].pop(self.counts[what], [])
         for fault in due:
             self.hit.append(f"{fault} ({where})")
+            if fault.listed_before:
+                self.old_lists = fault.code
             self.hit_at = _now()
         return due
 
@@ -200,7 +204,9 @@ class Proxy:
         if self.old_lists and seen:
             self.old_lists -= 1
             self.hit.append("an old list")
-            return seen[-1]
+            return self._early_list or seen[-1]
+        if any(len(self.written) < fault.listed_before for fault in self.faults):
+            self._early_list = answer
         seen.append(answer)
         old, times, until = self._stale.get(url, (answer, 0, 0.0))
         if not times or _now() > until:

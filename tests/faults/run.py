@@ -235,7 +235,7 @@ class Run(User):
         if self._away:
             return None
         patience = STUCK
-        if any(fault.kind == "stale" for fault in self.point.faults):
+        if any(fault.gives_old_lists for fault in self.point.faults):
             patience += (
                 1.1 * RESYNC_PERIOD
             )  # only a resync shows a change that an old list has hidden

@@ -219,7 +219,7 @@ def _sees_old_lists(point: Point) -> bool:
     Old lists can show finished Jobs as running; the operator then deletes these Jobs, and their
     logs are lost.
     """
-    return any(fault.kind == "stale" for fault in point.faults)
+    return any(fault.gives_old_lists for fault in point.faults)
 
 
 def followed_by_a_stranger(point: Point) -> Point:

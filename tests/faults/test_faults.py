@@ -6,6 +6,7 @@ import pytest
 
 from fedoperator.controller.rbac_check import IDENTITY_PERMISSIONS
 from tests.faults import run, runner
+from tests.faults.faults import Fault
 from tests.faults.run import Point
 from tests.faults.runner import FaultRunner
 from tests.support.controller import rbac
@@ -87,11 +88,16 @@ async def test_a_training_applied_again_is_not_misled_by_what_was_there_before(f
 
 @for_release  # tests/controller/test_stale_list.py checks the same, without a hub
 async def test_an_old_list_after_a_kill_replaces_no_resident_pods(faults):
-    """The mix kills the operator after round 1, and the next lists lack the participants' Jobs."""
-    writes = len((await faults.undisturbed("resident")).written)
-    outcome = await faults.run(runner.mix("resident", "1798229469-88", writes))
+    """The operator is killed after round 1, and the next lists lack the participants' Jobs."""
+    written = (await faults.undisturbed("resident")).written
+    created = written.index("create jobs digits-train-1-north-1") + 1
+    # The number of writes in a round varies, so the kill comes a few writes after round 1.
+    later = written.index("create federatedrounds digits-00002") + 6
+    kill = Fault(kind="kill", at=later, position="after", listed_before=created, code=4)
+    outcome = await faults.run(Point(scenario="resident", faults=(kill,)))
     assert outcome.wrong == []
-    assert any("answers old" in fault for fault in outcome.hit)
+    assert outcome.hit.count("an old list") == 4
+    assert ("batch", "jobs", "get") in outcome.verbs, "the operator has doubted a list"
 
 
 @pytest.mark.release
