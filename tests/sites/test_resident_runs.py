@@ -9,6 +9,7 @@ import yaml
 
 from benchmarks.harness.coordinator import until
 from fedoperator.protocol import keys
+from fedoperator.protocol.offers import PROBE_ATTEMPT
 from fedoperator.runtime import local_commands, processes
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
@@ -106,6 +107,7 @@ def train(
             agent.wait(30)
     for name in names:
         logs = [path.name for path in (folder / name / "logs").glob("*-train-*")]
+        logs = [log for log in logs if not log.endswith(f"-{PROBE_ATTEMPT}.log")]
         assert len(logs) == (1 if resident else spec["rounds"]), logs
     for name in spec.get("privacy", {}).get("keyHolders", ()):
         logs = [path.name for path in (folder / name / "logs").glob("*-open-*")]
