@@ -184,11 +184,9 @@ test-release: ## The remaining tests, and other versions of dependencies: hours;
 	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
 	$(if $(PART),,if test -z "$$($(FIND_OTHER_RECORDS))"; then echo $(CLEAN_COMMIT); fi > $(TESTED_FILE))
 	rm -rf $(RECORDS_ASKED)
-# The second step forks, because its many processes would each import torch. The parts
-# `cluster`, `lowest` and `newest` start the same programs with real interpreters.
 test-release-tests: tools proxies $(KERNEL)
 	$(TEST_RELEASE) -n 2 -m "release and not cluster" $(FORKING)
-	$(TEST) $(RESUME) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
+	$(TEST_RELEASE) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
 	$(TEST_GPU) $(RESUME) -n 2 -m gpu
 test-release-cluster: tools
 	$(TEST_RELEASE) -n 2 -m "release and cluster"

@@ -80,14 +80,10 @@ def test_every_step_of_continuous_integration_is_strict_about_skips() -> None:
     assert {"--strict-skips" in step for step in steps} == {True}
 
 
-def test_every_step_of_the_release_tests_resumes() -> None:
+def test_every_step_of_the_release_tests_resumes_and_starts_real_interpreters() -> None:
     for step in list_steps("test-release"):
+        assert "--fork" not in step
         assert any(word.startswith("--resume=") for word in step)
-
-
-def test_all_steps_of_the_release_tests_but_the_largest_start_real_interpreters() -> None:
-    (forked,) = [step for step in list_steps("test-release") if "--fork" in step]
-    assert "release and not cluster and not gpu" in forked
 
 
 @pytest.mark.parametrize("failing", ["", *TARGETS])

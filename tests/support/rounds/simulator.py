@@ -134,12 +134,10 @@ class SimulatedCluster:
         self.last_plan = plan = self._decide(
             tuple(self.jobs.values()) if stale_jobs is None else stale_jobs
         )
-        before = self.writes
         for write in itertools.islice(self._writes(plan), crash_after):
             self.writes += 1
             write()
-        # Without a write, the check would only repeat the same call of `decide`.
-        if crash_after is None and stale_jobs is None and self.writes > before:
+        if crash_after is None and stale_jobs is None:
             self._assert_stable_after(plan)
         return plan
 
