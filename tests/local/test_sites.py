@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -198,6 +199,26 @@ def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites:
     assert (sites.participant()["state"], sites.participant()["failure"]) == ("Failed", "Data")
     site.join(timeout=10)
     assert answers[-1]["work"] == {}
+
+
+def test_an_idle_site_hears_of_an_end_that_comes_between_two_of_its_polls(sites: AtSites) -> None:
+    sites.write(rounds=1)
+    process = sites.federation.start(*sites.listen, "--wait-for-sites=5s")
+    sites.report(state="Failed", reason="ScriptFailed", message="see the log", exit=65)
+    # A poll with the current mark confirms that the site is idle, so the run won't wait for it.
+    answer = sites.ask("GET", "offers").json()
+    while sites.federation.status["phase"] != "Succeeded":
+        answer = sites.ask("GET", f"offers?after={answer['mark']}").json()
+    time.sleep(0.5)  # a slow line
+
+    def has_heard() -> bool:
+        last = sites.ask("GET", "offers").json()
+        (notice,) = last["trainings"].values()
+        return notice["phase"] == "Succeeded" and last["work"] == {}
+
+    sites.federation.wait_for(has_heard)
+    _, err = process.communicate(timeout=60)
+    assert process.returncode == 0, err
 
 
 @for_release

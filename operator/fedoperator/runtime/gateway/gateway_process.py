@@ -42,7 +42,7 @@ OFFERS_CHANGED = signal.SIGURG
 _RESTART_DELAY = 5.0
 """Minimum seconds between two starts of the gateway."""
 _GRACE = 10.0
-"""Seconds between SIGTERM and SIGKILL for the gateway, which continues open transfers for 5 s."""
+"""Seconds between SIGTERM and SIGKILL for the gateway, whose last polls and transfers get 7 s."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,6 +17,9 @@ POLL_INTERVAL = 0.1
 SAVE_INTERVAL = 5.0
 """Seconds between two saves of the confirmations while the training runs."""
 
+LAST_POLL_GRACE = 2.0
+"""Seconds in which a site that was between two polls can still hear how the run has ended."""
+
 
 class LocalNotices:
     """Connects a gateway to the `notice_files` in the run's `folder`."""
@@ -44,6 +47,17 @@ class LocalNotices:
                 self.save()
                 saved_at = time.monotonic()
             await asyncio.sleep(POLL_INTERVAL)
+
+    async def wait_for_last_polls(self) -> None:
+        """Delay the shutdown if a connected site may not know that the training has stopped.
+
+        The run does not wait for a site that has neither work nor a model to fetch.
+        """
+        if self._announcement is None or not self._announcement.is_idle:
+            return
+        sites, liveness = self._gateway.confirmations.sites, self._gateway.liveness
+        if any(liveness.is_connected(name) and not one.has_result for name, one in sites.items()):
+            await asyncio.sleep(LAST_POLL_GRACE)
 
     def refresh(self) -> None:
         """Post the announcement if it has changed."""
