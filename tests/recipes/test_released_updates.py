@@ -1,4 +1,4 @@
-"""In a training that the last release began, each recipe gives its updates and scores exactly.
+"""In a training that a recent release began, each recipe gives its updates and scores exactly.
 
 `run_jobs` takes the randomness out of private steps, in its own processes.
 """
@@ -17,11 +17,10 @@ from tests.support.privacy.hospital import BUDGET
 from tests.support.recipes import run_jobs, tagging
 from tests.support.recipes.classifier import LABELS, ClassifierSite
 from tests.support.recipes.sft import Site
-from tests.support.releases import LATEST, unpack_release
+from tests.support.releases import RELEASES, unpack_release
 
 pytestmark = [pytest.mark.release, pytest.mark.processes]
 
-BEFORE, ITS_READING = LATEST, 4
 WORDS = {
     "sft": ("--lora", "--max-new-tokens=3"),
     "classifier": (),
@@ -67,14 +66,15 @@ def describe_job(site, task, scratch, bf16):
 @pytest.mark.parametrize(
     ("ranks", "gpus"), [(1, 0), (2, 0), pytest.param(1, 1, marks=pytest.mark.gpu)]
 )
-def test_updates_and_scores_are_identical(tmp_path, ranks, gpus):
+@pytest.mark.parametrize(("commit", "reading"), [(RELEASES[7], 4), (RELEASES[8], 5)])
+def test_updates_and_scores_are_identical(tmp_path, ranks, gpus, commit, reading):
     sites = {}
     environment = simulated_gpu.build_environment() if gpus else inherited_environment()
     for name in ["sft"] if gpus else WORDS:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("fedtrain.contract.history.READING", ITS_READING)
+            patch.setattr("fedtrain.contract.history.READING", reading)
             sites[name] = begin_site(name, tmp_path / name, patch)
-    for attempt, path in enumerate([unpack_release(BEFORE, tmp_path / "before"), str(TRAINER)], 1):
+    for attempt, path in enumerate([unpack_release(commit, tmp_path / "before"), str(TRAINER)], 1):
         jobs = [
             describe_job(site, task, tmp_path / f"{name}-{attempt}-{number}", bf16=bool(gpus))
             for name, site in sites.items()

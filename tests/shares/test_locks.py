@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.releases import LATEST, unpack_release
+from tests.support.releases import RELEASES, unpack_release
 from tests.support.shares import guest
 from tests.support.shares.races import SHARES
 
@@ -22,7 +22,7 @@ def run_race(folder, race, *shares):
 @pytest.fixture(scope="module")
 def ledgers(tmp_path_factory):
     folder = tmp_path_factory.mktemp("ledgers")
-    unpack_release(LATEST, folder / "released")
+    unpack_release(RELEASES[7], folder / "released")  # the last one that knew nothing of shares
     return run_race(folder, "ledger", *SHARES, *LOCAL_LOCKS)
 
 

@@ -17,6 +17,7 @@ RELEASES = {
     5: "c4f6ccda",
     6: "a507ba2c",
     7: "900416c5",
+    8: "86c4ab0e",
 }
 """The commit that released each format of stored data."""
 LATEST = RELEASES[max(RELEASES)]
