@@ -65,6 +65,8 @@ class Receipt:
         size: size of the published safetensors file in bytes.
         steps, learning_rate: number of optimizer steps in the round, and their mean learning rate.
         norm: ‖a‖₁ of the factors with which gradients enter the update, if the strategy needs it.
+        metrics: what the script measured. In an evaluation, NaN stands for any value that is not
+            finite.
         codec: encoding of the update's parameters, or None for fp32.
         before: the global model's metrics before the participant fine-tuned it for itself.
         epsilon: privacy budget that the participant has spent so far, including this attempt.

@@ -7,6 +7,7 @@ without torch. Each rank of a sharded model publishes its own part; otherwise ra
 
 import contextlib
 import errno
+import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -23,6 +24,7 @@ from fedtrain.contract import (
     DIGESTS_ENV,
     EVALUATION_LABEL,
     MANIFEST_FILE,
+    METRICS_LIMIT,
     MODEL_FILE,
     PERSONALIZATION_LABEL,
     RECEIPT_FILE,
@@ -78,7 +80,8 @@ class Submission:
     seconds: time from the start of the loop's body to `submit`. steps, learning_rate, norm: the
     round's optimizer steps, see `fedtrain.optim.effective_steps`; the last two are None unless the
     strategy needs them. epsilon: what this training has spent of the privacy budget, if it has one.
-    counts: the counts behind the metrics of an evaluation.
+    counts: the counts behind the metrics of an evaluation. not_finite: the metrics that it found to
+    be NaN or infinite, which `metrics` omits.
     """
 
     samples: int
@@ -89,6 +92,7 @@ class Submission:
     metrics: Mapping[str, float]
     epsilon: float | None = None
     counts: Counts | None = None
+    not_finite: tuple[str, ...] = ()
 
     @property
     def length(self) -> float:
@@ -396,6 +400,11 @@ class Store:
 
     def publish_evaluation(self, submission: Submission) -> str:
         """Publish this participant's metrics for the task's global model."""
+        # The operator must tell NaN from a score that a site withholds. Released agents refuse a
+        # new field in a receipt, but they pass on NaN if the consent allows that metric.
+        room = METRICS_LIMIT - len(submission.metrics)
+        spoiled = dict.fromkeys(submission.not_finite[:room], math.nan)
+        submission = replace(submission, metrics={**spoiled, **submission.metrics})
         files = _encode_counts(metrics=submission.counts)
         with _exchange_errors(), Publication(self.output, label=EVALUATION_LABEL) as new:
             return new.commit(self._build_receipt(submission, None, 0).to_json(), files)

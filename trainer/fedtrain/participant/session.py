@@ -30,6 +30,7 @@ from fedtrain.participant.submit_checks import (
     check_submissions,
     clean_metrics,
     find_counts,
+    list_not_finite,
     parse_evaluation,
     submitted_twice_error,
 )
@@ -344,14 +345,22 @@ class Session:
         evaluated_task.set(self.store.task)
         result = evaluate(self.model)
         metrics, samples = parse_evaluation(result, private=private)
+        not_finite = list_not_finite(result)
         answers = result.get("answers")
         if isinstance(answers, SampleAnswers) and save_answers and self.ranks.rank == 0:
             answers.save(self.store.task)
         if self.layers.personal is not None:
-            own, _ = parse_evaluation(evaluate(self.layers.personal.model))
+            personal = evaluate(self.layers.personal.model)
+            own, _ = parse_evaluation(personal)
+            not_finite += list_not_finite({f"personal_{name}": v for name, v in personal.items()})
             named = {f"personal_{name}": value for name, value in own.items()}
             metrics = clean_metrics({**metrics, **named})
-        return Submission(samples=samples, metrics=metrics, counts=find_counts(result))
+        return Submission(
+            samples=samples,
+            metrics=metrics,
+            counts=find_counts(result),
+            not_finite=tuple(not_finite),
+        )
 
 
 def _check_evaluate(evaluate: Evaluate | None) -> Evaluate:

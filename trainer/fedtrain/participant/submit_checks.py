@@ -59,14 +59,10 @@ def clean_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
         log(f'ignoring metrics, which is a {kind}; pass a dict such as {{"loss": 0.5}}')
         return checked
     for name, value in metrics.items():
-        try:
-            # torch warns if a tensor with a gradient is converted to a number.
-            number = float(value.detach() if hasattr(value, "detach") else value)
-        except (TypeError, ValueError, OverflowError, RuntimeError):
-            number = math.nan
-        if not isinstance(name, str) or not re.fullmatch(METRIC_NAME.rstrip("$"), name):
+        number = _to_float(value)
+        if not _is_valid_name(name):
             why = "the name is not one line of at most 64 characters"
-        elif not math.isfinite(number):
+        elif number is None or not math.isfinite(number):
             why = f"{value!r:.40} is not a finite number"
         elif len(checked) == METRICS_LIMIT:
             why = f"a round has at most {METRICS_LIMIT} metrics"
@@ -93,6 +89,24 @@ def parse_evaluation(metrics: Any, *, private: bool = False) -> tuple[dict[str, 
         scores = counts.compute_scores()
         rest = scores | rest | scores  # they come first, so that the limit never drops them
     return clean_metrics(rest, private=private), samples
+
+
+def list_not_finite(metrics: Mapping[Any, Any]) -> list[str]:
+    """The valid names of the metrics that are NaN or infinite, which `clean_metrics` leaves out."""
+    numbers = {name: _to_float(value) for name, value in metrics.items() if _is_valid_name(name)}
+    return [name for name, one in numbers.items() if one is not None and not math.isfinite(one)]
+
+
+def _to_float(value: Any) -> float | None:
+    try:
+        # torch warns if a tensor with a gradient is converted to a number.
+        return float(value.detach() if hasattr(value, "detach") else value)
+    except (TypeError, ValueError, OverflowError, RuntimeError):
+        return None
+
+
+def _is_valid_name(name: object) -> bool:
+    return isinstance(name, str) and re.fullmatch(METRIC_NAME.rstrip("$"), name) is not None
 
 
 def find_counts(result: Mapping[str, Any]) -> Counts | None:
