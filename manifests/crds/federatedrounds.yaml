@@ -390,6 +390,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -505,6 +515,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -624,6 +644,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -738,6 +768,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -874,6 +914,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -989,6 +1039,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -1118,6 +1178,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -1307,6 +1377,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -1404,6 +1484,32 @@ spec:
                   - worst
                   - best
                   type: object
+              earlierScores:
+                description: Each evaluator's last score before this round. If one misses this round's
+                  evaluation, that score decides whether the mean reaches stop.target.
+                properties:
+                  metric:
+                    description: Name of the metric.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  values:
+                    description: Each evaluator's last value, unless that was not finite.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: number
+                  samples:
+                    description: The number of samples behind each value.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: integer
+                required:
+                - metric
+                type: object
               personalizingSince:
                 format: date-time
                 type: string
@@ -1520,6 +1626,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -1706,6 +1822,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -1824,6 +1950,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -1954,6 +2090,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.

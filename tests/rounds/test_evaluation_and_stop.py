@@ -7,7 +7,7 @@ import pytest
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.scores import early_stopping
+from fedoperator.rounds.scores import target
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import a_cluster
 
@@ -78,7 +78,10 @@ def test_patience_ends_a_training_that_no_longer_gets_better():
         cluster.settle().succeed_all()
     assert cluster.training.status.global_model.round == 4
     best = cluster.training.status.best
-    assert best == BestModel(metric="loss", mode="Min", round=2, value=0.5, model=best.model)
+    values = dict.fromkeys(cluster.training.spec.evaluator_names, 0.5)
+    assert best == BestModel(
+        metric="loss", mode="Min", round=2, value=0.5, values=values, model=best.model
+    )
     assert best.model.folder == "global/2/1"
 
 
@@ -92,7 +95,10 @@ def test_the_best_of_another_metric_does_not_count():
             cluster.succeed(identity, metrics={"accuracy": 0.9, "f1": 0.001})
         cluster.settle().succeed_all()
     best = cluster.training.status.best
-    assert best == BestModel(metric="f1", mode="Max", round=3, value=0.001, model=best.model)
+    values = dict.fromkeys(cluster.training.spec.evaluator_names, 0.001)
+    assert best == BestModel(
+        metric="f1", mode="Max", round=3, value=0.001, values=values, model=best.model
+    )
     assert cluster.training.status.global_model.round == 5
 
 
@@ -131,7 +137,7 @@ def test_a_target_is_a_floor_or_a_ceiling(mode, value, expected):
 
     rules = {"metric": "m", "target": 0.5, "mode": mode}
     spec = TrainingSpec.model_validate(a_spec(stop=rules, evaluation={}))
-    assert early_stopping.should_stop(spec, 0, value) is expected
+    assert target.is_reached(spec.stopping, value) is expected
 
 
 @pytest.mark.parametrize(
@@ -166,7 +172,7 @@ def test_without_a_mode_less_of_it_is_better_if_the_evaluation_says_so(listed, m
 
     rules = {"metric": "loss", "target": 0.5, **({"mode": mode} if mode else {})}
     spec = TrainingSpec.model_validate(a_spec(stop=rules, evaluation={"lessIsBetter": listed}))
-    assert early_stopping.should_stop(spec, 0, 0.81) is expected
+    assert target.is_reached(spec.stopping, 0.81) is expected
     assert spec.less_is_better("loss") is not expected
 
 

@@ -4,8 +4,9 @@ import pytest
 
 from fedoperator.forecast import dry_run, estimate, file_sizes
 from fedoperator.rounds.model import card_facts, continuation
-from fedoperator.verdicts import memorization
-from fedoperator.verdicts.result import find_better, find_result
+from fedoperator.verdicts import better_round, memorization
+from fedoperator.verdicts.better_round import find_better
+from fedoperator.verdicts.result import find_result
 from fedtrain.contract import CHECKED_PARTICIPANTS, Role
 from tests.support import peak
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training
@@ -88,7 +89,7 @@ def test_the_result_keeps_its_missing_evaluators_and_its_check_of_memorization()
     training = training.replace(status=training.status.replace(result=checked, evaluations=None))
     card = card_facts.collect(training, 2)
     assert card.metrics[CHECKED_PARTICIPANTS] == 1
-    assert ["Not evaluated by", result.missing_evaluators] in card.verdict
+    assert ["Caveat", f"not evaluated by {result.missing_evaluators}"] in card.verdict
     assert memorization.describe_rounds(training)[-1].startswith("round 2")
 
 
@@ -116,8 +117,8 @@ def test_by_default_the_last_model_is_delivered_and_a_better_one_is_named(spec, 
     status, better = cluster.training.status, find_better(cluster.training)
     assert status.result is None
     assert list_tasks(cluster, Role.OUTPUT)[-1].model.path == status.global_model.folder
-    assert (better.round, better.value, better.result_value) == (2, 0.9, status.metrics["accuracy"])
-    assert better.is_kept == is_best_kept(cluster) == is_kept
+    assert (better.round, better.value, better.last_value) == (2, 0.9, status.metrics["accuracy"])
+    assert better_round.is_kept(cluster.training, better) == is_best_kept(cluster) == is_kept
 
 
 def test_no_round_is_better_than_the_last_of_a_training_that_keeps_improving():

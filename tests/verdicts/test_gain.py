@@ -202,7 +202,9 @@ def test_a_dpo_model_that_ties_with_its_reference_has_no_accuracy(margin, is_sco
     baselines = Baselines(participants=[ParticipantScores(name="a", **models)])
     training = a_cluster().training
     training = training.replace(status=training.status.replace(baselines=baselines))
-    assert ("rewards/accuracies" in gain.list_measured(training)["a"].initial) == is_score
+    assert (
+        "rewards/accuracies" in gain.list_measured(training.status.baselines)["a"].initial
+    ) == is_score
     assert ("rewards/accuracies" in Measured(**models).initial) == is_score, "as sites build it"
 
 

@@ -2682,7 +2682,7 @@ spec:
       jsonPath: .status.activity.left
     - name: Metric
       type: string
-      jsonPath: .status.score
+      jsonPath: .status.resultScore
     - name: Epsilon
       type: string
       jsonPath: .status.epsilon
@@ -7665,10 +7665,15 @@ spec:
                 title: text
                 type: string
               score:
-                description: One entry of `metrics`, for a column of `kubectl get`.
+                description: The main entry of `metrics`, like accuracy=0.9.
                 maxLength: 253
                 title: text
                 type: string
+              resultScore:
+                maxLength: 253
+                title: text
+                type: string
+                description: The main metric of the result, for a column of `kubectl get`.
               epsilon:
                 description: The largest epsilon that any participant has spent, and the budget, like
                   1.97 / 3.
@@ -8347,6 +8352,15 @@ spec:
                           additionalProperties:
                             maxLength: 2048
                             type: string
+                        result:
+                          maxProperties: 20
+                          type: object
+                          description: 'With spec.result: Best, the metrics of the result.'
+                          additionalProperties:
+                            type: number
+                        resultRecords:
+                          type: integer
+                          description: The number of test records for `result`, where it is known.
                       required:
                       - name
                       type: object
@@ -8433,6 +8447,44 @@ spec:
                     - path
                     - digest
                     type: object
+                  result:
+                    description: 'With spec.result: Best, the totals of the participants'' `result`.'
+                    properties:
+                      round:
+                        description: Number of the result's round.
+                        type: integer
+                      mean:
+                        description: The means, with the result as `together`.
+                        properties:
+                          initial:
+                            description: Metrics of the initial model.
+                            maxProperties: 20
+                            type: object
+                            additionalProperties:
+                              type: number
+                          alone:
+                            description: Metrics of the initial model after the participant has trained
+                              it alone.
+                            maxProperties: 20
+                            type: object
+                            additionalProperties:
+                              type: number
+                          together:
+                            description: Metrics of the global model.
+                            maxProperties: 20
+                            type: object
+                            additionalProperties:
+                              type: number
+                        type: object
+                      fromCounts:
+                        description: The result's scores over all records.
+                        maxProperties: 20
+                        type: object
+                        additionalProperties:
+                          type: number
+                    required:
+                    - round
+                    type: object
                 type: object
               best:
                 description: The best global model so far, with which spec.stop compares new models.
@@ -8467,6 +8519,26 @@ spec:
                   fromCounts:
                     description: Whether `value` is over all records, rather than a mean over participants.
                     type: boolean
+                  values:
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: Each evaluator's value. Without them, models are compared by `value`.
+                    additionalProperties:
+                      type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    description: The evaluators whose value was NaN or infinite.
+                    x-kubernetes-list-type: atomic
+                  uncomparedRound:
+                    type: integer
+                    description: An earlier best round that lost only because none of its evaluators
+                      scored the next.
                   model:
                     description: Path and digest of the model. keep.best sets how many best models
                       stay on the volume.
@@ -8542,6 +8614,26 @@ spec:
                     fromCounts:
                       description: Whether `value` is over all records, rather than a mean over participants.
                       type: boolean
+                    values:
+                      maxProperties: 1000
+                      type: object
+                      x-kubernetes-map-type: atomic
+                      description: Each evaluator's value. Without them, models are compared by `value`.
+                      additionalProperties:
+                        type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 1000
+                      type: array
+                      description: The evaluators whose value was NaN or infinite.
+                      x-kubernetes-list-type: atomic
+                    uncomparedRound:
+                      type: integer
+                      description: An earlier best round that lost only because none of its evaluators
+                        scored the next.
                     model:
                       description: Path and digest of the model. keep.best sets how many best models
                         stay on the volume.
@@ -8580,6 +8672,144 @@ spec:
                 maxItems: 100
                 type: array
                 x-kubernetes-list-type: atomic
+              leader:
+                description: The best round by the main metric, if neither spec.stop nor keep.best
+                  ranks models.
+                properties:
+                  metric:
+                    description: Metric that ranked the model. The model is ignored if the spec now
+                      names another one.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  mode:
+                    description: Whether a larger (Max) or a smaller (Min) value of the metric was
+                      better.
+                    enum:
+                    - Max
+                    - Min
+                    type: string
+                  round:
+                    description: Number of the round that published the global model.
+                    type: integer
+                  value:
+                    description: Value of the metric for the global model.
+                    type: number
+                  of:
+                    description: Whether the metric's mean, worst or best value over the evaluators
+                      ranked the model, as in stop.of; Mean for keep.metric.
+                    enum:
+                    - Mean
+                    - Worst
+                    - Best
+                    type: string
+                  fromCounts:
+                    description: Whether `value` is over all records, rather than a mean over participants.
+                    type: boolean
+                  values:
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: Each evaluator's value. Without them, models are compared by `value`.
+                    additionalProperties:
+                      type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 1000
+                    type: array
+                    description: The evaluators whose value was NaN or infinite.
+                    x-kubernetes-list-type: atomic
+                  uncomparedRound:
+                    type: integer
+                    description: An earlier best round that lost only because none of its evaluators
+                      scored the next.
+                required:
+                - round
+                - value
+                type: object
+              rankedRounds:
+                items:
+                  type: integer
+                maxItems: 3
+                type: array
+                description: The last rounds that were compared with the best ones.
+                x-kubernetes-list-type: atomic
+              betterRound:
+                description: A round whose model is better than the last one, unless spec.result is
+                  Best.
+                properties:
+                  round:
+                    description: Number of the better round.
+                    type: integer
+                  metric:
+                    description: Metric by which it is better.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  value:
+                    description: Its value over the evaluators that scored both models.
+                    type: number
+                  lastValue:
+                    type: number
+                    description: The same for the last model, unless a score of that was not finite.
+                  evaluators:
+                    type: integer
+                    description: Number of those evaluators, if others scored only one of the models.
+                required:
+                - round
+                - metric
+                - value
+                type: object
+              unconfirmedTarget:
+                maxLength: 2048
+                title: text
+                type: string
+                description: Names the missing evaluators that kept the last evaluation from meeting
+                  stop.target.
+              coverage:
+                items:
+                  description: Who has scored a global model.
+                  properties:
+                    round:
+                      description: Number of the round that published the model.
+                      type: integer
+                    scored:
+                      description: Number of evaluators that have a score.
+                      type: integer
+                    missing:
+                      description: Number of evaluators that have none.
+                      type: integer
+                    reasons:
+                      description: The first of those, each with a reason such as Late or NotFinite.
+                      maxProperties: 3
+                      type: object
+                      additionalProperties:
+                        maxLength: 253
+                        type: string
+                    records:
+                      type: integer
+                      description: Number of test records, if it is known.
+                    unweighted:
+                      description: Whether means are unweighted, because nobody reported samples.
+                      type: boolean
+                  required:
+                  - round
+                  type: object
+                maxItems: 4
+                type: array
+                description: Who has scored the best, the last and the last evaluated model.
+                x-kubernetes-list-type: atomic
+              absentUntil:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: For each participant that missed round 1, the last round whose model
+                  has no update from it.
+                additionalProperties:
+                  type: integer
               personalized:
                 description: Each metric before and after the fine-tuning by spec.personalization.fineTune.
                 maxProperties: 20
@@ -9290,6 +9520,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -9405,6 +9645,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -9524,6 +9774,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -9638,6 +9898,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -9774,6 +10044,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -9889,6 +10169,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -10018,6 +10308,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.
@@ -10207,6 +10507,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -10304,6 +10614,32 @@ spec:
                   - worst
                   - best
                   type: object
+              earlierScores:
+                description: Each evaluator's last score before this round. If one misses this round's
+                  evaluation, that score decides whether the mean reaches stop.target.
+                properties:
+                  metric:
+                    description: Name of the metric.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  values:
+                    description: Each evaluator's last value, unless that was not finite.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: number
+                  samples:
+                    description: The number of samples behind each value.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: integer
+                required:
+                - metric
+                type: object
               personalizingSince:
                 format: date-time
                 type: string
@@ -10420,6 +10756,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -10606,6 +10952,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -10724,6 +11080,16 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    notFinite:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 20
+                      type: array
+                      description: The metrics that an evaluation reported as NaN or infinite, and
+                        that `metrics` omits.
+                      x-kubernetes-list-type: atomic
                     counts:
                       type: boolean
                       description: True if the participant also published the counts behind its metrics.
@@ -10854,6 +11220,16 @@ spec:
                     type: object
                     additionalProperties:
                       type: number
+                  notFinite:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    maxItems: 20
+                    type: array
+                    description: The metrics that an evaluation reported as NaN or infinite, and that
+                      `metrics` omits.
+                    x-kubernetes-list-type: atomic
                   counts:
                     type: boolean
                     description: True if the participant also published the counts behind its metrics.

@@ -1,6 +1,6 @@
 """The field status.baselines: each participant's metrics with and without the federation."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
 from pydantic import Field
 
@@ -36,6 +36,33 @@ class ParticipantScores(Scores):
     missing: Annotated[dict[str, MessageText], Field(max_length=3)] = {}
     """Why the task for initial, alone or together ended without a result."""
 
+    result: Metrics | None = None
+    """With spec.result: Best, the metrics of the result."""
+
+    result_records: int | None = None
+    """The number of test records for `result`, where it is known."""
+
+    def select_result(self) -> Self:
+        """This row with the result's scores as `together`."""
+        records = {name: n for name, n in (self.records or {}).items() if name != "together"}
+        if self.result_records is not None:
+            records["together"] = self.result_records
+        missing = {name: why for name, why in self.missing.items() if name != "together"}
+        return self.replace(together=self.result or {}, records=records, missing=missing)
+
+
+class ResultTotals(StatusModel):
+    """With spec.result: Best, the totals of the participants' `result`."""
+
+    round: int
+    """Number of the result's round."""
+
+    mean: Scores = Scores()
+    """The means, with the result as `together`."""
+
+    from_counts: Metrics = {}
+    """The result's scores over all records."""
+
 
 class Baselines(StatusModel):
     """The global model, compared with spec.evaluation.baselines."""
@@ -56,6 +83,21 @@ class Baselines(StatusModel):
 
     initial_model: GlobalModel | None = None
     """The initial model, which stays on the exchange volume for the baseline Alone."""
+
+    result: ResultTotals | None = None
+
+    def select_round(self, number: int) -> Self | None:
+        """The baselines with the model of a round as `together`, if its scores are stored."""
+        if number == self.round:
+            return self
+        if self.result is None or number != self.result.round:
+            return None
+        return self.replace(
+            round=number,
+            participants=[row.select_result() for row in self.participants],
+            mean=self.result.mean,
+            from_counts=self.from_counts.replace(together=self.result.from_counts),
+        )
 
     def has_totals(self, metric: str) -> bool:
         """Whether `from_counts` has a metric for all measured models, over the same records."""

@@ -110,6 +110,15 @@ class FederatedRound(StatusModel):
         new = {p.name: p.epsilon for p in self.status.participants if p.epsilon is not None}
         return dict(sorted((self.spec.epsilon | new).items()))
 
+    @property
+    def contributors(self) -> set[str] | None:
+        """Who has had an update accepted up to this round, or None if that is not known."""
+        accepted = {task.name for task in self.status.participants if task.state == "Accepted"}
+        earlier = self.spec.contributions
+        if earlier is None:
+            return accepted if self.spec.round == 1 else None
+        return accepted | {*self.spec.invited, *earlier.resting}.difference(earlier.new)
+
     def with_status(self, **changes: Any) -> Self:
         """A copy in which `changes` replace fields of the status."""
         return self.replace(status=self.status.replace(**changes))

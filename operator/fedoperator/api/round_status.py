@@ -17,6 +17,8 @@ from fedoperator.api.base import (
     ShortText,
     StatusModel,
 )
+from fedoperator.api.label_scores import LabelScores
+from fedoperator.api.score_status import EarlierScores
 from fedoperator.api.status import PersonalizedMetric, Spreads
 from fedoperator.api.task_status import (
     FetchStatus,
@@ -261,6 +263,8 @@ class RoundStatus(StatusModel):
     spread: Spreads = {}
     """For each metric, the evaluators with the worst and the best value."""
 
+    earlier_scores: EarlierScores | None = None
+
     personalizing_since: datetime | None = None
     """When fine-tuning began, which starts the deadline of participants not yet running."""
 
@@ -299,6 +303,12 @@ class RoundStatus(StatusModel):
     def is_over(self) -> bool:
         """Whether the round is published or abandoned; its evaluation may still run."""
         return self.phase in ("Published", "Abandoned")
+
+    @property
+    def label_scores(self) -> LabelScores | None:
+        """The scores of each label for this round's model, if its evaluators sent counts."""
+        task = next((one for one in self.scoring if one.of == Role.EVALUATE), None)
+        return None if task is None else LabelScores.unpack(task.labels)
 
     def tasks(self) -> Iterator[tuple[Role, TaskStatus]]:
         """Each task with its role; gathering, opening and aggregation only in their phase."""

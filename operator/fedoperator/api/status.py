@@ -18,6 +18,7 @@ from fedoperator.api.base import (
 from fedoperator.api.baseline_status import Baselines
 from fedoperator.api.guarantee import GuaranteeStatus
 from fedoperator.api.label_scores import LabelScores
+from fedoperator.api.score_status import BetterRound, ByName, Coverage, RoundScore
 
 MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
@@ -48,27 +49,8 @@ class ParticipantCounts(StatusModel):
     """Number of participants that this round excludes because they failed repeatedly."""
 
 
-class BestModel(StatusModel):
+class BestModel(RoundScore):
     """A global model that is among the best by a metric: stop.metric or keep.metric."""
-
-    metric: ShortText = ""
-    """Metric that ranked the model. The model is ignored if the spec now names another one."""
-
-    mode: Literal["Max", "Min"] = "Max"
-    """Whether a larger (Max) or a smaller (Min) value of the metric was better."""
-
-    round: int
-    """Number of the round that published the global model."""
-
-    value: float
-    """Value of the metric for the global model."""
-
-    of: Literal["Mean", "Worst", "Best"] = "Mean"
-    """Whether the metric's mean, worst or best value over the evaluators ranked the model, as in
-    stop.of; Mean for keep.metric."""
-
-    from_counts: bool = False
-    """Whether `value` is over all records, rather than a mean over participants."""
 
     model: GlobalModel | None = None
     """Path and digest of the model. keep.best sets how many best models stay on the volume."""
@@ -271,7 +253,10 @@ class TrainingStatus(StatusModel):
     number that have contributed and of all participants."""
 
     score: ShortText = ""
-    """One entry of `metrics`, for a column of `kubectl get`."""
+    """The main entry of `metrics`, like accuracy=0.9."""
+
+    result_score: ShortText | None = None
+    """The main metric of the result, for a column of `kubectl get`."""
 
     epsilon: ShortText = ""
     """The largest epsilon that any participant has spent, and the budget, like 1.97 / 3."""
@@ -364,6 +349,24 @@ class TrainingStatus(StatusModel):
 
     kept: Annotated[list[BestModel], Field(max_length=100)] = []
     """The global models that keep.best or spec.result keeps, the best first."""
+
+    leader: RoundScore | None = None
+    """The best round by the main metric, if neither spec.stop nor keep.best ranks models."""
+
+    ranked_rounds: Annotated[list[int], Field(max_length=3)] | None = None
+    """The last rounds that were compared with the best ones."""
+
+    better_round: BetterRound | None = None
+
+    unconfirmed_target: MessageText | None = None
+    """Names the missing evaluators that kept the last evaluation from meeting stop.target."""
+
+    coverage: Annotated[list[Coverage], Field(max_length=4)] | None = None
+    """Who has scored the best, the last and the last evaluated model."""
+
+    absent_until: Annotated[dict[str, int], ByName] | None = None
+    """For each participant that missed round 1, the last round whose model has no update from
+    it."""
 
     personalized: Annotated[dict[str, PersonalizedMetric], Field(max_length=20)] = {}
     """Each metric before and after the fine-tuning by spec.personalization.fineTune."""

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
 
-from fedoperator.api.base import MessageText, Metrics, ShortText, StatusModel
+from fedoperator.api.base import MessageText, MetricNames, Metrics, ShortText, StatusModel
 from fedtrain.contract import PACKED_LABELS_LIMIT
 
 TaskState = Literal[
@@ -93,6 +93,9 @@ class TaskStatus(StatusModel):
 
     metrics: Metrics = {}
     """Metrics that the script reported. With a privacy budget, they stay at the participant."""
+
+    not_finite: MetricNames | None = None
+    """The metrics that an evaluation reported as NaN or infinite, and that `metrics` omits."""
 
     counts: bool | None = None
     """True if the participant also published the counts behind its metrics."""

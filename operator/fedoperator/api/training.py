@@ -320,6 +320,17 @@ class TrainingSpec(Model):
         return self.evaluation.memorization if self.evaluation else None
 
     @property
+    def evaluator_names(self) -> list[str]:
+        """The names of the participants that evaluate, or the name of the separate evaluator."""
+        if self.evaluation is None and not self.only_evaluates:
+            return []
+        if self.evaluator is not None:
+            return [self.evaluator.name]
+        if self.evaluation is None or self.evaluation.by == "Participants":
+            return sorted(p.name for p in self.participants)
+        return [self.evaluation.by]
+
+    @property
     def stopping(self) -> Stop | None:
         """spec.stop with its mode filled in from lessIsBetter, if the user gave none."""
         if self.stop is None:

@@ -402,7 +402,10 @@ def describe_compared_model(training: Training) -> list[str]:
 
 def format_closing(training: Training) -> list[str]:
     """status.baselines in short: one metric, and the verdict."""
-    rows, gains = gain.list_measured(training), gain.judge_training(training)
+    rows, gains = (
+        gain.list_measured(training.status.baselines),
+        gain.judge_baselines(training.spec, training.status.baselines),
+    )
     if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
         return [*describe_compared_model(training), *format_baselines(training)]
     table = closing_table.format_table(rows, baselines_table.list_columns(training), gains, metric)
@@ -501,5 +504,5 @@ def format_baselines(training: Training) -> list[str]:
     if table is None:
         return []
     lines = align_columns(table.headers, table.rows) if table.rows else []
-    verdicts = format_gains(gain.judge_training(training))
+    verdicts = format_gains(gain.judge_baselines(training.spec, training.status.baselines))
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]

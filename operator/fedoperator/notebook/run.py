@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import Result, TrainingStatus
+from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.training_reader import Source
 from fedoperator.common.errors import UsageError
@@ -22,7 +22,7 @@ from fedoperator.notebook.rounds import Round
 from fedoperator.report import activity
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import gain, gain_text, guarantee, memorization
-from fedoperator.verdicts.result import find_result, focus_on_result
+from fedoperator.verdicts.result import Result, find_result, focus_on_result
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -181,7 +181,7 @@ class Run(abc.ABC):
         return tasks + html.paragraphs(filter(None, [view.note]))
 
     def _render_verdicts(self, training: Training) -> str:
-        return render_gains(gain.judge_training(training))
+        return render_gains(gain.judge_baselines(training.spec, training.status.baselines))
 
 
 def _describe_result(training: Training) -> list[str]:

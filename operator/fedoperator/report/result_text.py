@@ -1,7 +1,7 @@
 """Words which round is a training's result, for the report, `describe`, `diff` and `models`."""
 
 from fedoperator.api.training import Training
-from fedoperator.verdicts import result
+from fedoperator.verdicts import better_round, result
 
 
 def describe(training: Training) -> str:
@@ -15,8 +15,8 @@ def describe(training: Training) -> str:
         parts.append("the training has failed")
     if found.missing_evaluators:
         parts.append(f"not evaluated by {found.missing_evaluators}")
-    if (better := result.find_better(training)) is not None:
-        parts.append(better.describe())
+    if (better := better_round.find_better(training)) is not None:
+        parts.append(better_round.describe(better))
     if status.terminal and (warning := result.describe_unranked(training)):
         parts.append(warning)
     return "; ".join(parts)

@@ -35,11 +35,12 @@ from fedoperator.rounds.observed import (
 from fedoperator.rounds.output import output, output_check
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import privacy_budget, secagg_quorum
-from fedoperator.rounds.scores import baseline_alone, personalization
+from fedoperator.rounds.scores import baseline_alone, personalization, target
 from fedoperator.rounds.status import (
     conditions,
     events,
     output_status,
+    result_fields,
     time_accounting,
     training_status,
 )
@@ -60,6 +61,10 @@ def decide(
     """
     if training.deleting:
         return Plan(status=training.status)
+    if training.status.has_ended_rounds and training.status.result_score is None:
+        # Before version 0.8.0, kubectl's column came from another field.
+        column = result_fields.format_column(training)
+        training = training.replace(status=training.status.replace(result_score=column))
     context = _build_context(training.with_pins(), observed, now)
     if training.status.terminal:
         return _plan_finished(context, observed)
@@ -169,7 +174,8 @@ def _advance_rounds(context: Context, rounds: Rounds) -> Rounds:
     rounds = dict(rounds)
     while True:
         number = max(rounds)
-        current = phases.advance_round(context, rounds[number])
+        current = target.carry_scores(context.spec, rounds.get(number - 1), rounds[number])
+        current = phases.advance_round(context, current)
         rounds[number] = current = output_check.advance(context, rounds[number], current)
         if (previous := rounds.get(number - 1)) is not None:
             # If the previous model may remain the last one, evaluate it now, because later

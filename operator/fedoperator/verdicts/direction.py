@@ -1,9 +1,10 @@
 """Finds what disagrees with a metric's direction: its name, or a ranking that was stored before."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from fedoperator.api.evaluation import Stop
 from fedoperator.api.metric_names import guess_less_is_better
+from fedoperator.api.score_status import RoundScore
 from fedoperator.api.status import BestModel, Spread
 from fedoperator.api.training import Training, TrainingSpec
 
@@ -50,11 +51,15 @@ def orient(spread: Spread, less_is_better: bool) -> Spread:
     return Spread(worst=worst, best=best)
 
 
-def find_end(spread: Spread | None, ranking: Stop | BestModel) -> float | None:
-    """The value of the worst or of the best evaluator, whichever `ranking.of` names."""
-    if spread is None:
+def find_value(
+    ranking: Stop | RoundScore, metrics: Mapping[str, float], spreads: Mapping[str, Spread]
+) -> float | None:
+    """The total, or the value of the worst or best evaluator, whichever `ranking.of` names."""
+    if ranking.of == "Mean":
+        return metrics.get(ranking.metric)
+    if ranking.metric not in spreads:
         return None
-    spread = orient(spread, ranking.mode == "Min")
+    spread = orient(spreads[ranking.metric], ranking.mode == "Min")
     return (spread.worst if ranking.of == "Worst" else spread.best).value
 
 

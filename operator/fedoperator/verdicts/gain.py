@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines
-from fedoperator.api.training import Training
+from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import main_metric
 from fedoperator.verdicts.interval import compute_interval
 from fedoperator.verdicts.main_metric import Criterion, Goal
@@ -48,6 +48,11 @@ class Gain:
     @property
     def is_worse(self) -> bool:
         return self.verdict in (Verdict.WORSE_THAN_BEFORE, Verdict.BETTER_ALONE)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the shared model scores worse than its rival, even if only by chance."""
+        return _measure_lead(self.criterion, self.together, self.other) < 0
 
     @property
     def objection(self) -> "Gain | None":
@@ -97,11 +102,10 @@ def judge_metric(measured: Measured, name: str, goal: Goal = None) -> Gain | Non
     scores higher still, because the participant could have kept that."""
     if (criterion := main_metric.find_criterion(name, goal)) is None:
         return None
-    before, alone = _compare(measured, criterion, "initial"), _compare(measured, criterion, "alone")
+    before, alone = compare(measured, criterion, "initial"), compare(measured, criterion, "alone")
     if before is None:
         return alone
-    has_fallen = _measure_lead(criterion, before.together, before.other) < 0
-    if before.is_worse or (has_fallen and alone and alone.verdict is Verdict.GAINED):
+    if before.is_worse or (before.is_behind and alone and alone.verdict is Verdict.GAINED):
         return before
     return alone
 
@@ -130,8 +134,8 @@ def judge_all(rows: Mapping[str, Measured], goal: Goal, totals: Measured | None 
     return Gains(participants=ranked, unknown=unknown if has_rivals else [], overall=overall)
 
 
-def list_measured(training: Training) -> dict[str, Measured]:
-    """The participants' scores in status.baselines."""
+def list_measured(baselines: Baselines | None) -> dict[str, Measured]:
+    """The participants' scores."""
     return {
         row.name: Measured(
             initial=row.initial,
@@ -139,13 +143,17 @@ def list_measured(training: Training) -> dict[str, Measured]:
             together=row.together,
             records=row.records or {},
         )
-        for row in (training.status.baselines or Baselines()).participants
+        for row in (baselines or Baselines()).participants
     }
 
 
-def judge_training(training: Training) -> Gains:
-    """The verdicts that follow from status.baselines."""
-    baselines, rows = training.status.baselines or Baselines(), list_measured(training)
+def judge_baselines(spec: TrainingSpec, baselines: Baselines | None) -> Gains:
+    """The verdicts on a model. Take its `baselines` from `verdicts.result`."""
+    return judge_all(list_measured(baselines), spec, find_totals(baselines or Baselines()))
+
+
+def find_totals(baselines: Baselines) -> Measured:
+    """The scores over all records where those can be compared, and otherwise the means."""
     counted = [name for name in baselines.from_counts.together if baselines.has_totals(name)]
     totals = {
         model: getattr(baselines.mean, model)
@@ -156,17 +164,18 @@ def judge_training(training: Training) -> Gains:
         }
         for model in COLUMNS
     }
-    return judge_all(rows, training.spec, Measured(**totals))
+    return Measured(**totals)
 
 
 def _find_tie(measured: Measured, name: str, goal: Goal) -> Gain | None:
     """The comparison with the initial model, if it is too close to tell."""
     criterion = main_metric.find_criterion(name, goal)
-    found = _compare(measured, criterion, "initial") if criterion else None
+    found = compare(measured, criterion, "initial") if criterion else None
     return found if found and found.verdict is Verdict.TOO_CLOSE else None
 
 
-def _compare(measured: Measured, criterion: Criterion, rival: Rival) -> Gain | None:
+def compare(measured: Measured, criterion: Criterion, rival: Rival) -> Gain | None:
+    """The shared model against one rival, or None if either has no finite score."""
     name = criterion.metric
     together, other = (getattr(measured, one).get(name, math.nan) for one in ("together", rival))
     if not (math.isfinite(together) and math.isfinite(other)):

@@ -1,50 +1,175 @@
-"""Names the model that a training delivers, and says whether another round's was better."""
+"""Names the model that a training delivers, with all that is known about it.
 
-from dataclasses import dataclass
+Whatever describes "the model" takes a `Result` from here. The status alone would mislead it,
+because `globalModel`, `metrics` and `baselines` can each belong to another round than the result.
+"""
 
-from fedoperator.api.status import BestModel, Result
+from collections.abc import Iterable
+
+from pydantic import Field
+
+from fedoperator.api.base import GlobalModel, Model
+from fedoperator.api.baseline_status import Baselines
+from fedoperator.api.label_scores import LabelScores
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.score_status import Coverage
+from fedoperator.api.status import BestModel, Spread, TrainingStatus
+from fedoperator.api.task_status import any_open
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.verdicts import direction, main_metric
+from fedoperator.verdicts import coverage, direction, regression
 
 NOTHING_RANKED = "NothingRanked"
 
 
-def find_result(training: Training) -> Result | None:
-    """The training's result so far with that model's own scores, or None before round 0 ends.
+class ModelScores(Model):
+    """What is known about the global model of one round.
 
-    It is the last model, unless spec.result is Best and a model has been ranked.
+    Attributes:
+        metrics, from_counts, label_scores, spread: As in a training's status, but for this model.
+        coverage: Who scored it, on how many records, and how means are weighted, if that is known.
+        missing_evaluators: Those who did not score it, like `north (Late)`.
+        has_one_evaluator: Whether the metrics are those of a sole evaluator, and so no totals.
+        contributors, absent: The participants with and without an update in it. Both are empty if
+            that is not known.
+        baselines: The baselines, with this model's scores as `together`, if they are known.
+        fall: How it is worse than the initial model, if it is.
+        uncompared_round: An earlier best round with which it could not be compared.
     """
-    status, model = training.status, training.status.global_model
-    if status.result is not None or model is None:
-        return status.result
-    if status.evaluated_round != model.round:
-        return Result(round=model.round, model=model)
-    return Result(
-        round=model.round,
-        model=model,
-        metrics=status.metrics,
-        from_counts=status.from_counts,
-        label_scores=status.label_scores,
-        spread=status.spread,
+
+    round: int
+    metrics: dict[str, float] = Field(default_factory=dict)
+    from_counts: list[str] = Field(default_factory=list)
+    label_scores: LabelScores | None = None
+    spread: dict[str, Spread] = Field(default_factory=dict)
+    coverage: Coverage | None = None
+    missing_evaluators: str = ""
+    has_one_evaluator: bool = False
+    contributors: list[str] = Field(default_factory=list)
+    absent: list[str] = Field(default_factory=list)
+    baselines: Baselines | None = None
+    fall: regression.Fall | None = None
+    uncompared_round: int | None = None
+
+
+class Result(ModelScores):
+    """The `model` that a training delivers. `chosen_by` is the metric by which it is the best, or
+    None if it is the result because it is the last."""
+
+    model: GlobalModel
+    chosen_by: str | None = None
+
+
+def find_result(training: Training, rounds: Iterable[FederatedRound] = ()) -> Result | None:
+    """The training's result so far, or None before round 0 ends. It is the last model, unless
+    spec.result is Best and a model has been ranked. For `rounds`, see `find_scores`."""
+    status, ranking = training.status, training.spec.ranking
+    model = status.result.model if status.result else status.global_model
+    if model is None:
+        return None
+    scores = find_scores(training, model.round, rounds)
+    chosen_by = ranking.metric if status.result and ranking else None
+    return Result(**dict(scores), model=model, chosen_by=chosen_by)
+
+
+def find_headline(training: Training, rounds: Iterable[FederatedRound] = ()) -> ModelScores | None:
+    """The scores with which a view leads: the result's, or as long as that has none and the rounds
+    continue, those of the last evaluated model."""
+    rounds, status = list(rounds), training.status
+    result = find_result(training, rounds)
+    has_delivered = status.has_ended_rounds and status.phase != "Failed"
+    if status.evaluated_round is None or (result and (result.metrics or has_delivered)):
+        return result
+    return find_scores(training, status.evaluated_round, rounds)
+
+
+def find_scores(
+    training: Training, number: int, rounds: Iterable[FederatedRound] = ()
+) -> ModelScores:
+    """What is known about the model of the round `number`.
+
+    Args:
+        rounds: The rounds that the caller has. They complete what the status says about a model
+            that is not the result, and a status from before version 0.8.0.
+    """
+    spec, status = training.spec, training.status
+    record = next((rnd for rnd in rounds if rnd.spec.round == number), None)
+    scores = _read_metrics(status, number, record)
+    covered = _find_coverage(training, number, record)
+    if covered is not None:
+        scores = scores.replace(coverage=covered, missing_evaluators=coverage.name_missing(covered))
+    absent = _list_absent(training, number, record)
+    if absent is not None:
+        scores = scores.replace(absent=absent, contributors=sorted(spec.by_name.keys() - absent))
+    baselines = status.baselines.select_round(number) if status.baselines else None
+    fall = None
+    if baselines is not None:
+        fall = regression.find_fall(spec, baselines)
+    elif status.baselines is not None and not scores.missing_evaluators:
+        fall = regression.find_fall_of_totals(
+            spec, status.baselines, scores.metrics, scores.from_counts
+        )
+    # The spec may have been edited since several participants measured these metrics.
+    names = {end.name for one in scores.spread.values() for end in (one.worst, one.best)}
+    best = find_best(training)
+    return scores.replace(
+        has_one_evaluator=len(spec.evaluator_names) == 1 and len(names) <= 1,
+        baselines=baselines,
+        fall=fall,
+        uncompared_round=best.uncompared_round if best and best.round == number else None,
     )
 
 
-def focus_on_result(training: Training) -> Training:
-    """A copy for display, which has status.result in place of the last model and its scores."""
-    status, result = training.status, training.status.result
-    if result is None:
-        return training
-    is_compared = status.baselines is not None and status.baselines.round == result.round
-    focused = status.replace(
-        global_model=result.model,
-        evaluated_round=result.round,
-        metrics=result.metrics,
-        from_counts=result.from_counts,
-        label_scores=result.label_scores,
-        spread=result.spread,
-        baselines=status.baselines if is_compared else None,
+def _read_metrics(
+    status: TrainingStatus, number: int, record: FederatedRound | None
+) -> ModelScores:
+    scores = ModelScores(round=number)
+    source: object
+    if status.result is not None and status.result.round == number:
+        source = status.result
+        scores = scores.replace(missing_evaluators=status.result.missing_evaluators)
+    elif status.evaluated_round == number:
+        source = status
+    elif record is not None and record.status.metrics:
+        source = record.status
+    else:
+        return _read_ranking(status, number)
+    fields = ("metrics", "from_counts", "label_scores", "spread")
+    return scores.replace(**{name: getattr(source, name) for name in fields})
+
+
+def _read_ranking(status: TrainingStatus, number: int) -> ModelScores:
+    """The totals by which a model was ranked, which outlast its round."""
+    ranked = [one for one in (status.best, *status.kept) if one and one.round == number]
+    totals = {one.metric: one for one in ranked if one.of == "Mean"}
+    return ModelScores(
+        round=number,
+        metrics={name: one.value for name, one in totals.items()},
+        from_counts=[name for name, one in totals.items() if one.from_counts],
     )
-    return training.replace(status=focused)
+
+
+def _find_coverage(
+    training: Training, number: int, record: FederatedRound | None
+) -> Coverage | None:
+    for stored in training.status.coverage or ():
+        if stored.round == number:
+            return stored
+    if record is None or not record.status.evaluation or any_open(record.status.evaluation):
+        return None
+    return coverage.measure(training.spec, record)
+
+
+def _list_absent(
+    training: Training, number: int, record: FederatedRound | None
+) -> list[str] | None:
+    if number == 0:
+        return None
+    names, absent_until = training.spec.by_name.keys(), training.status.absent_until
+    if absent_until is not None:
+        return sorted(name for name in names if absent_until.get(name, 0) >= number)
+    if record is not None and record.contributors is not None:
+        return sorted(names - record.contributors)
+    return None
 
 
 def describe_unranked(training: Training) -> str:
@@ -74,65 +199,19 @@ def list_protected(training: Training) -> list[BestModel]:
     return [*kept, best]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BetterRound:
-    """A round whose model has a better `value` of `metric` than the result's, `result_value`.
-
-    `is_kept` says whether the spec keeps that model. Before version 0.7.0, stop.patience did not.
-    """
-
-    round: int
-    metric: str
-    value: float
-    result_value: float
-    is_kept: bool
-
-    def describe(self) -> str:
-        scores = f"{self.metric} {self.value:.4g} instead of {self.result_value:.4g}"
-        return f"round {self.round} was better ({scores})"
-
-
-def find_better(training: Training) -> BetterRound | None:
-    """The best round, if the training delivers its last model and that one scores worse."""
-    result, spec = find_result(training), training.spec
-    if result is None or spec.delivers_best:
-        return None
-    best = find_best(training) or _find_best_evaluation(training, result)
-    own = None if best is None else _find_comparable_value(result, best)
-    if best is None or own is None:
-        return None
-    is_better = best.value < own if best.mode == "Min" else best.value > own
-    if not is_better:
-        return None
-    is_kept = best.round > result.round - spec.keep.last or best in list_protected(training)
-    return BetterRound(
-        round=best.round, metric=best.metric, value=best.value, result_value=own, is_kept=is_kept
+def focus_on_result(training: Training) -> Training:
+    """A copy for display, which has status.result in place of the last model and its scores."""
+    status, result = training.status, training.status.result
+    if result is None:
+        return training
+    is_compared = status.baselines is not None and status.baselines.round == result.round
+    focused = status.replace(
+        global_model=result.model,
+        evaluated_round=result.round,
+        metrics=result.metrics,
+        from_counts=result.from_counts,
+        label_scores=result.label_scores,
+        spread=result.spread,
+        baselines=status.baselines if is_compared else None,
     )
-
-
-def _find_comparable_value(result: Result, best: BestModel) -> float | None:
-    if best.of != "Mean":
-        return direction.find_end(result.spread.get(best.metric), best)
-    is_same_basis = best.from_counts == (best.metric in result.from_counts)
-    return result.metrics.get(best.metric) if is_same_basis else None
-
-
-def _find_best_evaluation(training: Training, result: Result) -> BestModel | None:
-    """The best of status.evaluations by the main metric, if its direction is known."""
-    names = main_metric.rank([result.metrics], training.spec)
-    criterion = main_metric.find_criterion(names[0], training.spec) if names else None
-    if criterion is None:
-        return None
-    metric, past = criterion.metric, training.status.evaluations or ()
-    values = {one.round: one.metrics[metric] for one in past if metric in one.metrics}
-    if not values:
-        return None
-    choose = min if criterion.less_is_better else max
-    number = choose(values, key=lambda number: values[number])
-    return BestModel(
-        metric=metric,
-        mode="Min" if criterion.less_is_better else "Max",
-        round=number,
-        value=values[number],
-        from_counts=metric in result.from_counts,
-    )
+    return training.replace(status=focused)

@@ -30,7 +30,7 @@ _TRAINING_COLUMNS = (
     ("Participants", ".status.reported", "string"),
     ("Activity", ".status.activity.summary", "string"),
     ("Left", ".status.activity.left", "string"),
-    ("Metric", ".status.score", "string"),
+    ("Metric", ".status.resultScore", "string"),
     ("Epsilon", ".status.epsilon", "string"),
     ("Caveat", ".status.guarantee.caveat", "string"),
     ("Reason", ".status.reason", "string"),

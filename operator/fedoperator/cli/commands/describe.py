@@ -38,7 +38,7 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import outlook, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
-from fedoperator.verdicts import by_label, direction, guarantee, memorization, result
+from fedoperator.verdicts import better_round, by_label, direction, guarantee, memorization, result
 from fedtrain.contract import Role, describe_shared_noise, format_epsilon
 
 if TYPE_CHECKING:
@@ -287,7 +287,7 @@ def _describe_models(
         suffix = "" if status.evaluated_round is None else f" (round {status.evaluated_round})"
         yield "Metrics", totals.format(", ") + suffix
     best = direction.find_best(training)
-    is_named = status.result is not None or result.find_better(training) is not None
+    is_named = status.result is not None or better_round.find_better(training) is not None
     if best is not None and best.round != status.evaluated_round and not is_named:
         yield (
             "Best model",

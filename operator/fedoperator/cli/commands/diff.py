@@ -8,7 +8,6 @@ from typing import Any
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
-from fedoperator.api.status import Result
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import metric_columns, parsing, table
 from fedoperator.client import changes, manifest, training_reader
@@ -17,7 +16,7 @@ from fedoperator.common.formatting import seconds_between
 from fedoperator.report import result_text
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import memorization
-from fedoperator.verdicts.result import find_result, focus_on_result
+from fedoperator.verdicts.result import Result, find_result, focus_on_result
 
 DESCRIPTION = """\
 Compare two trainings: first their results, then the spec fields that differ, and then each round's

@@ -14,7 +14,10 @@ _MAX_ROWS = 8
 
 
 def render(training: Training) -> Raw:
-    gains, baselines = gain.judge_training(training), training.status.baselines
+    gains, baselines = (
+        gain.judge_baselines(training.spec, training.status.baselines),
+        training.status.baselines,
+    )
     is_continued = bool(training.spec.model.earlier or training.spec.model.claim_name)
     meaning = _ALONE
     if is_continued:

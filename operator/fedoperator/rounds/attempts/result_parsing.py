@@ -5,20 +5,19 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from fedoperator.api.metric_names import normalize
 from fedoperator.api.privacy import Budget
 from fedoperator.api.round_status import AggregationStats, Candidate, Range
 from fedoperator.api.task_status import ScoringStatus, TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.attempts import size_limit
 from fedoperator.rounds.observed import Problem
+from fedoperator.verdicts import means
 from fedtrain import contract
 from fedtrain.contract import RESULT_WARNINGS, WARNING_KEY, Role
 
 A = TypeVar("A", bound=TaskStatus)
 _DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}([+]\1:[0-9a-f]{64})?")
 _LARGEST = 1e300
-_PERPLEXITY = re.compile("(?!(.*_)?log_)(.*_)?(perplexity|ppl)")
 
 
 def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = None) -> A:
@@ -36,6 +35,7 @@ def mark_reported(task: A, result: Mapping[str, Any], budget: Budget | None = No
         digest=parse_digest(result.get("digest")),
         base_model=parse_digest(result.get("base_model")),
         metrics={} if budget is not None else parse_metrics(result.get("metrics")),
+        not_finite=_list_not_finite(result.get("metrics")) if budget is None else None,
         counts=_parse_flag(result.get("counts")) if budget is None else None,
         epsilon=parse_epsilon(result, budget) or task.epsilon,
     )
@@ -51,7 +51,7 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
         "base_model": parse_digest,
         "samples": parse_count,
         "seconds": parse_number,
-        "metrics": parse_metrics,
+        "metrics": _trim_metrics,
         "before": parse_metrics,
         "counts": _parse_flag,
         "epsilon": parse_number,
@@ -110,6 +110,20 @@ def parse_metrics(value: object) -> dict[str, float]:
         and (measured := parse_number(raw)) is not None
     }
     return dict(list(named.items())[: contract.METRICS_LIMIT])
+
+
+def _list_not_finite(metrics: object) -> list[str] | None:
+    """The valid names of the metrics that are NaN, infinite or too large to be added up."""
+    if not isinstance(metrics, Mapping):
+        return None
+    floats = [name for name, value in metrics.items() if isinstance(value, float)]
+    spoiled = [name for name in floats if parse_number(metrics[name]) is None]
+    return list(parse_metrics(dict.fromkeys(spoiled, 0))) or None
+
+
+def _trim_metrics(metrics: object) -> dict[str, float]:
+    """Infinity stands for NaN too, which would make two equal reports differ."""
+    return parse_metrics(metrics) | dict.fromkeys(_list_not_finite(metrics) or (), math.inf)
 
 
 def parse_rejections(
@@ -222,21 +236,12 @@ def apply_rejection(task: A, rejected: Mapping[str, Problem]) -> A:
 
 
 def mean_metrics(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, float]:
-    """The mean of each metric over the evaluators that reported it, weighted by spec.weight with
-    its limit, as in training. All weights are equal if an evaluator reported no samples.
-
-    The mean of perplexities is geometric, which makes it the perplexity of the mean loss.
-    The check for memorization has totals of its own.
-    """
+    """The weighted mean of each metric over the evaluators that reported it. The check for
+    memorization has totals of its own."""
     done = [e for e in evaluations if e.state == "Reported"]
-    by = spec.weight.by if all(e.samples for e in done) else "Uniform"
-    weights = {e.name: contract.compute_weight(e.samples or 0, by, spec.weight.max) for e in done}
+    weights = means.weigh(spec, {e.name: e.samples for e in done})
     result = contract.add_memorization([e.metrics for e in done])
     for name in {name for e in done for name in contract.drop_memorization(e.metrics)}:
-        values = [(e.metrics[name], weights[e.name]) for e in done if name in e.metrics]
-        total = sum(weight for _, weight in values)
-        if _PERPLEXITY.fullmatch(normalize(name)) and all(value > 0 for value, _ in values):
-            result[name] = math.prod(value ** (weight / total) for value, weight in values)
-        else:
-            result[name] = sum(value * (weight / total) for value, weight in values)
+        values = {e.name: e.metrics[name] for e in done if name in e.metrics}
+        result[name] = means.average(name, values, weights)
     return size_limit.select_metrics(spec, dict(sorted(result.items())), contract.METRICS_LIMIT)

@@ -33,19 +33,23 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
     count = max(1, sum(2 if isinstance(task, FineTuneStatus) else 1 for task in tasks))
     large = len(rnd.spec.invited) >= LARGE_ROUND
     text = min(2048, TEXT_BUDGET // count)
-    metrics = max(1, min(contract.METRICS_LIMIT, METRICS_BUDGET // count))
+    ranked = {goal.metric for goal in (spec.stop, spec.keep) if goal and goal.metric}
+    metrics = max(1, len(ranked), min(contract.METRICS_LIMIT, METRICS_BUDGET // count))
 
     def cut(role: Role, task: TaskStatus) -> TaskStatus:
         limit = contract.METRICS_LIMIT if role is Role.SCORE else metrics
         texts = len(task.reason) <= _REASON_LIMIT and len(task.message) <= text
-        fits = texts and len(task.last_failure) <= text and len(task.metrics) <= limit
+        names = dict.fromkeys([*task.metrics, *(task.not_finite or ())])
+        fits = texts and len(task.last_failure) <= text and len(names) <= limit
         if fits and not large and not isinstance(task, FineTuneStatus):
             return task
+        names = select_metrics(spec, names, limit)
         update: dict[str, object] = {
             "reason": task.reason[:_REASON_LIMIT],
             "message": task.message[:text],
             "last_failure": task.last_failure[:text],
-            "metrics": select_metrics(spec, task.metrics, limit),
+            "metrics": {name: value for name, value in task.metrics.items() if name in names},
+            "not_finite": [name for name in task.not_finite or () if name in names] or None,
         }
         if isinstance(task, FineTuneStatus):
             update["before"] = select_metrics(spec, task.before, metrics)

@@ -10,7 +10,6 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.model import gpu_failures, initial_model
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.participants import deadline
-from fedoperator.rounds.scores import evaluation
 from fedtrain.contract import Role
 
 
@@ -19,7 +18,7 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     spec = context.spec
     if task.is_open and role.traits.trains and spec.party(task.name) is None:
         return task.with_state("Dropped", "Removed", "removed from the spec")
-    if task.is_open and role is Role.EVALUATE and task.name not in evaluation.list_evaluators(spec):
+    if task.is_open and role is Role.EVALUATE and task.name not in spec.evaluator_names:
         return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")
     if spec.suspend:
         return _suspend_task(role, task, context.now, has_hub=context.has_hub)

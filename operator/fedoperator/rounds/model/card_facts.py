@@ -1,25 +1,28 @@
 """Collects what a model card says about a training; `fedtrain.cards` writes the card."""
 
+from collections.abc import Iterable
+
 from fedoperator.api.label_scores import LabelScores
-from fedoperator.api.training import Training
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization
-from fedoperator.verdicts.result import focus_on_result
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import ModelScores, find_scores
 from fedtrain.contract import CHECKED_PARTICIPANTS, LabelSection, TrainingFacts, drop_memorization
 
 
-def collect(training: Training, number: int) -> TrainingFacts:
-    """The facts for the training's global model of the round `number`."""
-    privacy = guarantee.describe_record(training)
-    if training.status.result is not None and training.status.result.round == number:
-        training = focus_on_result(training)
-    spec, status, totals = training.spec, training.status, Totals.from_training(training)
-    is_evaluated = status.evaluated_round == number
-    metrics = drop_memorization(status.metrics) if is_evaluated else {}
+def collect(
+    training: Training, number: int, rounds: Iterable[FederatedRound] = ()
+) -> TrainingFacts:
+    """The facts for the global model of the round `number`. For `rounds`, see `find_scores`."""
+    spec, status = training.spec, training.status
+    scores = find_scores(training, number, rounds)
+    metrics, totals = drop_memorization(scores.metrics), Totals.from_scores(scores)
     checked = memorization.count_checked(training, number)
     return TrainingFacts(
         name=training.name,
-        privacy=privacy,
+        privacy=guarantee.describe_record(training),
         metrics=metrics | ({CHECKED_PARTICIPANTS: checked} if checked else {}),
         bases={name: totals.describe(name) for name in metrics},
         hub=status.base.hub if status.base else None,
@@ -27,8 +30,10 @@ def collect(training: Training, number: int) -> TrainingFacts:
         system_prompt=spec.recipe.system_prompt if spec.recipe else None,
         settings=spec.recipe.describe_options() if spec.recipe else None,
         participants=sorted(spec.by_name),
-        verdict=_list_choice_rows(training, number) + _list_verdict_rows(training, number),
-        labels=_tabulate(status.label_scores) if is_evaluated and status.label_scores else None,
+        verdict=_list_choice_rows(training, number)
+        + _list_verdict_rows(spec, scores)
+        + [["Caveat", text] for text in list_caveats(scores)],
+        labels=_tabulate(scores.label_scores) if scores.label_scores else None,
     )
 
 
@@ -37,16 +42,12 @@ def _list_choice_rows(training: Training, number: int) -> list[list[str]]:
     if result is None or ranking is None or result.round != number:
         return []
     choice = f"round {number} had the best {ranking.metric}, so that score is a little optimistic"
-    rows = [["Chosen because", choice]]
-    if result.missing_evaluators:
-        rows.append(["Not evaluated by", result.missing_evaluators])
-    return rows
+    return [["Chosen because", choice]]
 
 
-def _list_verdict_rows(training: Training, number: int) -> list[list[str]]:
-    baselines = training.status.baselines
-    gains = gain.judge_training(training) if baselines and baselines.round == number else None
-    if gains is None or gains.overall is None:
+def _list_verdict_rows(spec: TrainingSpec, scores: ModelScores) -> list[list[str]]:
+    gains = gain.judge_baselines(spec, scores.baselines)
+    if gains.overall is None:
         return []
     rows = [[f"Verdict for {gain_text.ALL}", gain_text.describe(gains.overall)]]
     if gains.unknown:

@@ -5,9 +5,9 @@ Each round carries the names so far, because `decide` sees only the latest round
 
 from collections.abc import Iterable, Sequence
 
-from fedoperator.api.round import MAX_CONTRIBUTORS, Contributions, FederatedRound
+from fedoperator.api.round import MAX_CONTRIBUTORS, Contributions, FederatedRound, Rounds
 from fedoperator.api.status_text import Success
-from fedoperator.api.training import TrainingSpec
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first
 from fedoperator.rounds.observed import Problem
 from fedtrain.contract import BUDGET_SPENT
@@ -31,13 +31,24 @@ def carry(
 
 def track(rnd: FederatedRound) -> tuple[set[str], set[str]] | None:
     """Who has had an update accepted up to `rnd`, and who has lost every round; None if unknown."""
-    old, tasks = rnd.spec.contributions, rnd.status.participants
-    if old is None and rnd.spec.round != 1:
+    if (accepted := rnd.contributors) is None:
         return None
-    old = old or Contributions(new=rnd.spec.invited)
-    accepted = {*rnd.spec.invited, *old.resting}.difference(old.new)
-    accepted |= {task.name for task in tasks if task.state == "Accepted"}
-    return accepted, {*old.missing, *(task.name for task in tasks if task.is_lost)} - accepted
+    earlier = rnd.spec.contributions or Contributions()
+    lost = {*earlier.missing, *(task.name for task in rnd.status.participants if task.is_lost)}
+    return accepted, lost - accepted
+
+
+def track_absence(training: Training, rounds: Rounds) -> dict[str, int] | None:
+    """The new status.absentUntil, which tells for any model who has no update in it."""
+    spec, found = training.spec, training.status.absent_until
+    for number, rnd in sorted(rounds.items()):
+        # A round that was deleted and recreated has forgotten its participants.
+        if not (rnd.status.is_over and rnd.status.participants) or rnd.contributors is None:
+            continue
+        found = dict(found or {})
+        for name in list_absent(spec, rnd):
+            found[name] = max(number, found.get(name, 0))
+    return None if found is None else {name: found[name] for name in _limit(spec, found)}
 
 
 def _limit(spec: TrainingSpec, names: Iterable[str]) -> list[str]:

@@ -9,7 +9,7 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
-from fedoperator.rounds.scores import evaluation, personalization
+from fedoperator.rounds.scores import personalization
 
 IDLE_SECONDS = 1.0
 """Replaces spec.idleTimeout meanwhile, so that resident pods free their GPUs for the new pods."""
@@ -38,7 +38,7 @@ def begin(training: Training, rnd: FederatedRound, *, is_spent: bool = False) ->
     if not _is_due(training, rnd, is_spent):
         return rnd.with_status(alone=[]) if any_open(tasks) else rnd
     if not tasks and not training.spec.suspend:
-        tasks = [TaskStatus(name=name) for name in evaluation.list_evaluators(training.spec)]
+        tasks = [TaskStatus(name=name) for name in training.spec.evaluator_names]
     if find_initial_model(training) is None:
         tasks = [task.with_state("Failed", *_LOST) if task.is_open else task for task in tasks]
     return rnd.with_status(alone=tasks)

@@ -2,10 +2,16 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.baseline_status import COLUMNS, Baselines, ParticipantScores, Scores
+from fedoperator.api.baseline_status import (
+    COLUMNS,
+    Baselines,
+    ParticipantScores,
+    ResultTotals,
+    Scores,
+)
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
-from fedoperator.api.task_status import TaskStatus, any_open
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.attempts import result_parsing, size_limit
 from fedoperator.rounds.scores import evaluation, scoring
@@ -17,15 +23,16 @@ _TEXT_BUDGET = 120_000
 """Characters for the causes of all missing results together."""
 
 
-def compare(training: Training, rounds: Rounds) -> Baselines | None:
-    """The new status.baselines. What came from rounds that `rounds` lacks stays as it was."""
+def compare(training: Training, rounds: Rounds, best: int | None) -> Baselines | None:
+    """The new status.baselines. What came from rounds that `rounds` lacks stays as it was.
+
+    best: the round of status.result, if there is one.
+    """
     spec, old = training.spec, training.status.baselines or Baselines()
     if not spec.baselines:
         return None
     rows = {row.name: row for row in old.participants}
-    table = [
-        rows.get(name) or ParticipantScores(name=name) for name in evaluation.list_evaluators(spec)
-    ]
+    table = [rows.get(name) or ParticipantScores(name=name) for name in spec.evaluator_names]
     number, mean, model = old.round, old.mean, old.initial_model
     # Sums cannot be corrected for a participant that has been removed since.
     counted = old.from_counts if rows.keys() <= {row.name for row in table} else Scores()
@@ -36,7 +43,9 @@ def compare(training: Training, rounds: Rounds) -> Baselines | None:
             table = _fill_column(spec, table, "initial", first.status.evaluation)
             if not number:
                 mean = _average(spec, table, first.status.evaluation)
-    evaluated = [n for n, rnd in rounds.items() if n >= max(1, number) and _is_evaluated(rnd)]
+    evaluated = [
+        n for n, rnd in rounds.items() if n >= max(1, number) and evaluation.is_over(rnd.status)
+    ]
     if evaluated:
         number = max(evaluated)
         status = rounds[number].status
@@ -47,7 +56,13 @@ def compare(training: Training, rounds: Rounds) -> Baselines | None:
             together=_find_scores(table, status, Role.EVALUATE),
             alone=_find_scores(table, status, Role.ALONE),
         )
+    result = old.result
+    if best is not None and best in rounds and evaluation.is_over(rounds[best].status):
+        table, result = _add_result(spec, table, rounds[best])
+    elif result is not None and not rows.keys() <= {row.name for row in table}:
+        result = _total_again(spec, table, result)
     return Baselines(
+        result=result,
         round=number,
         participants=table,
         mean=mean,
@@ -56,10 +71,29 @@ def compare(training: Training, rounds: Rounds) -> Baselines | None:
     )
 
 
-def _is_evaluated(rnd: FederatedRound) -> bool:
-    tasks = rnd.status.evaluation
-    is_adding = scoring.is_pending(rnd.status, [Role.EVALUATE])
-    return bool(tasks) and not any_open(tasks) and not is_adding
+def _add_result(
+    spec: TrainingSpec, table: Sequence[ParticipantScores], best: FederatedRound
+) -> tuple[list[ParticipantScores], ResultTotals]:
+    """Copy the scores of the best round, which later rounds replace in `together`."""
+    scored = _fill_column(spec, table, "together", best.status.evaluation)
+    rows = [
+        row.replace(result=own.together or None, result_records=(own.records or {}).get("together"))
+        for row, own in zip(table, scored, strict=True)
+    ]
+    return rows, ResultTotals(
+        round=best.spec.round,
+        mean=_average(spec, scored, best.status.evaluation),
+        from_counts=_find_scores(scored, best.status, Role.EVALUATE),
+    )
+
+
+def _total_again(
+    spec: TrainingSpec, table: Sequence[ParticipantScores], old: ResultTotals
+) -> ResultTotals:
+    """The result's totals after a participant has been removed from the table."""
+    weights = [TaskStatus(name=row.name, samples=row.result_records) for row in table]
+    rows = [row.select_result() for row in table]
+    return ResultTotals(round=old.round, mean=_average(spec, rows, weights))
 
 
 def _find_scores(

@@ -5,11 +5,10 @@ from collections.abc import Sequence
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
-from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first
 from fedoperator.rounds.scores import scoring
-
-BY_ALL = "Participants"
+from fedtrain.contract import Role
 
 
 def is_due(training: Training, round_number: int, *, is_result: bool = False) -> bool:
@@ -48,30 +47,19 @@ def begin(training: Training, rnd: FederatedRound, *, is_result: bool = False) -
     due = due and _has_no_evaluator(rnd.status.evaluation)
     if not due or training.spec.suspend:
         return rnd
-    return rnd.with_status(evaluation=[TaskStatus(name=n) for n in list_evaluators(training.spec)])
+    return rnd.with_status(evaluation=[TaskStatus(name=n) for n in training.spec.evaluator_names])
 
 
-def list_evaluators(spec: TrainingSpec) -> list[str]:
-    """The names of the participants that evaluate, or the name of the separate evaluator."""
-    if spec.evaluation is None and not spec.only_evaluates:
-        return []
-    if spec.evaluator is not None:
-        return [spec.evaluator.name]
-    if spec.evaluation is None or spec.evaluation.by == BY_ALL:
-        return sorted(p.name for p in spec.participants)
-    return [spec.evaluation.by]
+def is_over(status: RoundStatus) -> bool:
+    """Whether a round has had an evaluation, and its totals are final."""
+    is_adding = scoring.is_pending(status, [Role.EVALUATE])
+    return bool(status.evaluation) and not any_open(status.evaluation) and not is_adding
 
 
 def describe_missed(tasks: Sequence[TaskStatus]) -> str:
-    """`not evaluated by north (Late)`, or "" if no evaluator is missing from the metrics."""
-    missing = name_missing(tasks)
-    return f"not evaluated by {missing}" if missing else ""
-
-
-def name_missing(tasks: Sequence[TaskStatus]) -> str:
-    """`north (Late)`: the first evaluators that are missing from the metrics, or ""."""
+    """`not evaluated by north (Late)`, or "" if no evaluation has failed or was late."""
     missing = [f"{t.name} ({t.reason or t.state})" for t in tasks if t.state in ("Failed", "Late")]
-    return join_first(missing, 3) if missing else ""
+    return f"not evaluated by {join_first(missing, 3)}" if missing else ""
 
 
 def _has_no_evaluator(tasks: Sequence[TaskStatus]) -> bool:

@@ -8,7 +8,6 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import pluralize
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.participants import contributions
-from fedoperator.rounds.scores import evaluation
 
 
 def describe_end(spec: TrainingSpec, tasks: Sequence[TaskStatus]) -> tuple[Phase, Problem]:
@@ -19,7 +18,7 @@ def describe_end(spec: TrainingSpec, tasks: Sequence[TaskStatus]) -> tuple[Phase
         cause = f"{first.name}: {first.reason or first.state}: {first.message}"
         return "Failed", Problem(reason="NotEvaluated", message=f"no evaluation succeeded; {cause}")
     reported = {task.name for task in tasks if task.state == "Reported"}
-    absent = [name for name in evaluation.list_evaluators(spec) if name not in reported]
+    absent = [name for name in spec.evaluator_names if name not in reported]
     who = pluralize(count, "participant") if count > 1 else min(reported)
     text = f"{who} evaluated {describe_model(spec)}, and nothing was trained"
     end = Problem(reason="EvaluationDone", message=text)

@@ -6,7 +6,6 @@ counts, a task of the aggregator computes the scores. If it fails, the totals ar
 
 from collections.abc import Sequence
 
-from fedoperator.api.label_scores import LabelScores
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import ScoringStatus, TaskStatus, any_open
@@ -58,11 +57,6 @@ def find_scores(status: RoundStatus, role: Role, *, before: bool = False) -> dic
     task = _find(status, role)
     scores = {} if task is None else task.before if before else task.metrics
     return {name: value for name, value in scores.items() if name in COUNTED_METRICS}
-
-
-def find_label_scores(status: RoundStatus) -> LabelScores | None:
-    task = _find(status, Role.EVALUATE)
-    return None if task is None else LabelScores.unpack(task.labels)
 
 
 def explain_means(status: RoundStatus) -> list[str]:

@@ -8,7 +8,8 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Training
-from fedoperator.rounds.scores import evaluation
+from fedoperator.verdicts import coverage
+from fedoperator.verdicts.result import ModelScores, find_scores
 from fedtrain.contract import drop_memorization
 
 OVER_RECORDS = "over all records"
@@ -18,13 +19,6 @@ UNWEIGHTED = f"unweighted {MEAN}"
 
 def describe_basis(*, from_counts: bool) -> str:
     return OVER_RECORDS if from_counts else MEAN
-
-
-def is_unweighted(status: RoundStatus) -> bool:
-    """Whether a round has means of several evaluators that all sent 1, the default of `samples`."""
-    samples = [task.samples for task in status.evaluation if task.state == "Reported"]
-    has_means = any(name not in status.from_counts for name in drop_memorization(status.metrics))
-    return has_means and len(samples) > 1 and set(samples) == {1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,19 +33,16 @@ class Totals:
     @classmethod
     def from_round(cls, status: RoundStatus) -> Self:
         is_single = len(status.evaluation) == 1
-        return cls(status.metrics, status.from_counts, is_single, is_unweighted(status))
+        return cls(status.metrics, status.from_counts, is_single, coverage.is_unweighted(status))
+
+    @classmethod
+    def from_scores(cls, scores: ModelScores) -> Self:
+        unweighted = scores.coverage is not None and scores.coverage.unweighted
+        return cls(scores.metrics, scores.from_counts, scores.has_one_evaluator, unweighted)
 
     @classmethod
     def from_training(cls, training: Training, rounds: Iterable[FederatedRound] = ()) -> Self:
-        """Only the evaluated round, if it is among `rounds`, shows that a mean is unweighted."""
-        status = training.status
-        # The spec may have been edited since several participants measured these metrics.
-        names = {end.name for s in status.spread.values() for end in (s.worst, s.best)}
-        is_single = len(evaluation.list_evaluators(training.spec)) == 1 and len(names) <= 1
-        evaluated = (one.status for one in rounds if one.spec.round == status.evaluated_round)
-        return cls(
-            status.metrics, status.from_counts, is_single, any(map(is_unweighted, evaluated))
-        )
+        return cls.from_scores(find_scores(training, training.status.evaluated_round or 0, rounds))
 
     def describe(self, metric: str) -> str:
         """`over all records`, `mean over participants`, or "" for a single evaluator."""

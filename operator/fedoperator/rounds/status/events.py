@@ -6,8 +6,9 @@ from collections.abc import Iterator, Sequence
 from fedoperator.api import rank_warnings, score_warnings
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.score_status import NOT_FINITE
 from fedoperator.api.status import TrainingStatus
-from fedoperator.api.task_status import TaskStatus, any_open
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.rounds.jobs import queueing
@@ -15,10 +16,10 @@ from fedoperator.rounds.model import initial_model
 from fedoperator.rounds.participants import absence, deadline, quarantine
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
-from fedoperator.rounds.scores import scoring, totals
+from fedoperator.rounds.scores import evaluation, scoring, target, totals
 from fedoperator.rounds.status import output_status, round_warnings
-from fedoperator.verdicts import direction, result
-from fedtrain.contract import Role, count_alone_rounds
+from fedoperator.verdicts import coverage, direction, result
+from fedtrain.contract import count_alone_rounds
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
 _MAX_RANK_WARNINGS = 5
@@ -51,6 +52,7 @@ def build_events(
         found.extend(initial_model.list_events(spec, old_status, rnd.status))
         found.extend(_round_events(spec, number, old_status, rnd.status, earlier))
         if _is_evaluated(rnd.status) and not _is_evaluated(old_status):
+            found.extend(_not_finite_events(number, rnd.status))
             found.extend(_missing_metric_events(spec, number, rnd.status))
         found.extend(_quarantine_events(rnd, old, previous))
         if old is None and number > 0:
@@ -116,7 +118,10 @@ def _direction_events(
 def _result_events(
     spec: TrainingSpec, before: TrainingStatus, after: TrainingStatus
 ) -> Iterator[Event]:
-    """Warn when the rounds succeed without a best model to deliver."""
+    """Warn about a target that a missing evaluator prevents, and when the rounds succeed without a
+    best model to deliver."""
+    if after.unconfirmed_target and after.unconfirmed_target != before.unconfirmed_target:
+        yield Event(reason=target.UNCONFIRMED, message=after.unconfirmed_target, warning=True)
     succeeds = after.has_ended_rounds and not before.has_ended_rounds and after.phase != "Failed"
     if succeeds and spec.delivers_best and after.result is None:
         text = result.describe_fallback(spec)
@@ -127,7 +132,7 @@ def _unweighted_events(spec: TrainingSpec, before: Rounds, after: Rounds) -> Ite
     """Warn when a script's first evaluation turns out to have no `samples` to be weighted by."""
 
     def has_unweighted(rounds: Rounds) -> bool:
-        return any(totals.is_unweighted(rnd.status) for rnd in rounds.values())
+        return any(coverage.is_unweighted(rnd.status) for rnd in rounds.values())
 
     needs_samples = spec.recipe is None and spec.weight.by != "Uniform"
     if needs_samples and has_unweighted(after) and not has_unweighted(before):
@@ -244,9 +249,17 @@ def _round_events(
 
 
 def _is_evaluated(status: RoundStatus) -> bool:
-    states = [e.state for e in status.evaluation]
-    is_adding = scoring.is_pending(status, [Role.EVALUATE])
-    return "Reported" in states and not any_open(status.evaluation) and not is_adding
+    return evaluation.is_over(status) and any(e.state == "Reported" for e in status.evaluation)
+
+
+def _not_finite_events(number: int, status: RoundStatus) -> Iterator[Event]:
+    spoiled = [f"{name} at {e.name}" for e in status.evaluation for name in e.not_finite or ()]
+    if spoiled:
+        text = (
+            f"round {number}: the totals leave out scores that are NaN or infinite "
+            f"({join_first(spoiled, 5)}); check the learning rate and the test records"
+        )
+        yield Event(reason=NOT_FINITE, message=text, warning=True)
 
 
 def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus) -> Iterator[Event]:
@@ -255,8 +268,9 @@ def _missing_metric_events(spec: TrainingSpec, number: int, status: RoundStatus)
         "spec.stop.metric": spec.stop.metric if spec.stop is not None else None,
         "spec.keep.metric": spec.keep.metric,
     }
+    not_finite = {name for task in status.evaluation for name in task.not_finite or ()}
     for field, metric in asked.items():
-        if metric is None or metric in status.metrics:
+        if metric is None or metric in status.metrics or metric in not_finite:
             continue
         near = difflib.get_close_matches(metric, status.metrics, n=1)
         remedy = f"did you mean {near[0]}?" if near else "have evaluate() return it"

@@ -11,7 +11,6 @@ from fedoperator.rounds.model import exchange_setup
 from fedoperator.rounds.observed import SITE_AWAY
 from fedoperator.rounds.participants import contributions, quarantine
 from fedoperator.rounds.privacy import abandonment
-from fedoperator.rounds.scores import baselines, early_stopping, evaluation, scoring
 from fedoperator.verdicts import main_metric, memorization
 
 
@@ -51,12 +50,8 @@ def build_model_fields(training: Training, rounds: Rounds) -> dict[str, object]:
 
 
 def build_metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:
-    """The status fields for the metrics of the last evaluated model, and for the best models."""
-    best, since_best = early_stopping.track_best(training, rounds)
-    kept = early_stopping.rank_best(training, rounds)
-    found: dict[str, object] = {"best": best, "since_best": since_best, "kept": kept}
-    found["result"] = early_stopping.record_result(training, rounds)
-    found["baselines"] = baselines.compare(training, rounds)
+    """The status fields for the metrics of the last evaluated models."""
+    found: dict[str, object] = {}
     first = 0 if training.spec.only_evaluates else 1  # otherwise round 0 is only a baseline
     evaluated = [r for r in _published_rounds(rounds) if r.status.metrics and r.spec.round >= first]
     # A round that was deleted and recreated has no metrics, so keep those in the status.
@@ -64,7 +59,7 @@ def build_metric_fields(training: Training, rounds: Rounds) -> dict[str, object]
         found["evaluated_round"] = evaluated[-1].spec.round
         found["metrics"] = evaluated[-1].status.metrics
         found["from_counts"] = evaluated[-1].status.from_counts
-        found["label_scores"] = scoring.find_label_scores(evaluated[-1].status)
+        found["label_scores"] = evaluated[-1].status.label_scores
         found["spread"] = evaluated[-1].status.spread
     return found | {"evaluations": _list_evaluations(training, evaluated) or None}
 
@@ -90,7 +85,7 @@ def format_reported(training: Training, current: FederatedRound, phase: Phase) -
     """`1/2` for kubectl, in which a participant that is left out does not look like a success."""
     spec, tasks = training.spec, current.status.participants
     if spec.only_evaluates:
-        names = set(evaluation.list_evaluators(spec))
+        names = set(spec.evaluator_names)
         done = {task.name for task in current.status.evaluation if task.state == "Reported"}
         return f"{len(done & names)}/{len(names)}"
     if phase == "Succeeded" and (absent := contributions.list_absent(spec, current)):

@@ -11,7 +11,7 @@ from fedoperator.common.formatting import pluralize
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.model import lost_model, model_fetch
 from fedoperator.rounds.observed import Problem
-from fedoperator.rounds.participants import quorum
+from fedoperator.rounds.participants import contributions, quorum
 from fedoperator.rounds.participants.quorum import QuorumState
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import (
@@ -22,8 +22,9 @@ from fedoperator.rounds.scores import (
     evaluation_only,
     personalization,
 )
-from fedoperator.rounds.status import blockers, status_fields, stuck_tasks
-from fedoperator.verdicts.result import describe_unranked
+from fedoperator.rounds.status import blockers, result_fields, status_fields, stuck_tasks
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import describe_unranked, find_result
 
 SUSPENDED = Problem(
     reason="Suspended",
@@ -77,21 +78,26 @@ def _describe_success(training: Training, rounds: Rounds) -> Problem:
         text += f"; {pluralize(lost, 'update')} {'was' if lost == 1 else 'were'} lost"
     text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
     text += _describe_result(training, rounds)
-    text += baselines.describe_missing(baselines.compare(training, rounds))
     return Problem(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
 
 
 def _describe_result(training: Training, rounds: Rounds) -> str:
-    """The clauses that name a best model, and the evaluators that the result's scores lack."""
-    best = early_stopping.record_result(training, rounds)
-    if best is not None:
-        text, missing = f"; the result is the model of round {best.round}", best.missing_evaluators
-        return f"{text}, which was not evaluated by {missing}" if missing else text
-    warning = describe_unranked(training)
-    text = f"; {warning}" if warning else ""
-    if missed := evaluation.describe_missed(rounds[max(rounds)].status.evaluation):
-        text += f"; the last model was {missed}"
-    return text
+    """The clauses that name a best model, and say what is wrong with the result."""
+    status = result_fields.update(training, rounds)
+    training = training.replace(status=status)
+    clauses = [status.unconfirmed_target, describe_unranked(training)]
+    result = find_result(training)
+    if result is not None and result.round > 0:
+        if result.absent == contributions.list_absent(training.spec, rounds[max(rounds)]):
+            result = result.replace(absent=[])  # the message begins with them
+        caveats = ", and ".join(list_caveats(result))
+        if result.chosen_by is not None:
+            text = f"the result is the model of round {result.round}"
+            clauses.append(f"{text}, which was {caveats}" if caveats else text)
+        elif caveats:
+            clauses.append(f"the last model was {caveats}")
+    text = "".join(f"; {clause}" for clause in clauses if clause)
+    return text + baselines.describe_missing(status.baselines)
 
 
 def _is_evaluating(training: Training, rounds: Rounds, *, is_result: bool = False) -> bool:
@@ -113,8 +119,8 @@ def _phase_without_budget(context: Context, rounds: Rounds) -> tuple[Phase, Prob
         model = status_fields.find_newest_model(training, rounds)
         newest = model.round if model else 0
         end = privacy_budget.describe_end(training, rounds[number], newest)
-        missing = baselines.describe_missing(baselines.compare(training, rounds))
-        return "Succeeded" if newest else "Failed", replace(end, message=end.message + missing)
+        remarks = _describe_result(training, rounds)
+        return "Succeeded" if newest else "Failed", replace(end, message=end.message + remarks)
     if training.spec.suspend:
         return "Suspended", SUSPENDED
     problem, blocked = blockers.find_blocker(context, before)

@@ -12,7 +12,7 @@ from fedoperator.rounds.jobs import queueing
 from fedoperator.rounds.model import model_fetch
 from fedoperator.rounds.participants import contributions, quarantine
 from fedoperator.rounds.privacy import guarantee_status, privacy_budget
-from fedoperator.rounds.status import conditions, status_fields, training_phase
+from fedoperator.rounds.status import conditions, result_fields, status_fields, training_phase
 
 
 def build(context: Context, rounds: Rounds) -> TrainingStatus:
@@ -33,11 +33,8 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
     }
     if queueing.must_leave_resident_pods(context, rounds.values()):
         update["pods"] = "PerRound"
-    update |= status_fields.build_folder_fields(
-        training, rounds.values()
-    ) | status_fields.build_metric_fields(training, rounds)
-    update |= status_fields.build_model_fields(training, rounds)
-    new = old.replace(**update)
+    update |= status_fields.build_folder_fields(training, rounds.values())
+    new = result_fields.update(training, rounds).replace(**update)
     phase, problem = training_phase.determine_phase(context, rounds)
     if phase == "Blocked" and old.phase != "Blocked":
         # A blocked training also recalls earlier failures, so name the cause that the next
@@ -46,22 +43,19 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         phase, problem = training_phase.determine_phase(blocked, rounds)
     if phase == "Succeeded" and not spec.only_evaluates:
         problem = contributions.qualify(problem, contributions.describe_absent(spec, current))
-    return conditions.set_phase(context, new, phase, problem).replace(
+    new = conditions.set_phase(context, new, phase, problem).replace(
         progress=f"{new.published_rounds}/{spec.rounds}",
         reported=status_fields.format_reported(training, current, phase),
         score=status_fields.format_score(training, new.metrics),
         epsilon=privacy_budget.format_spent(spec, current) or old.epsilon,
         guarantee=guarantee_status.build(context, rounds.values()),
     )
+    return new.replace(result_score=result_fields.format_column(training.replace(status=new)))
 
 
 def restore(training: Training, rnd: FederatedRound) -> Training:
     """Rebuild a training's status from a round, after somebody erased the status."""
     number = rnd.spec.round
-    update = {
-        "round": number,
-        **status_fields.build_folder_fields(training, [rnd]),
-        **status_fields.build_metric_fields(training, {number: rnd}),
-        **status_fields.build_model_fields(training, {number: rnd}),
-    }
-    return training.replace(status=training.status.replace(**update))
+    folders = status_fields.build_folder_fields(training, [rnd])
+    status = result_fields.update(training, {number: rnd})
+    return training.replace(status=status.replace(round=number, **folders))

@@ -1,0 +1,105 @@
+"""The parts of a training's status that rank its models, and say who has scored them."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from fedoperator.api.base import ATOMIC, ShortText, StatusModel
+
+MAX_NAMES = 1000
+"""The most participants in a map of the status."""
+
+MAX_NAMED_MISSING = 3
+"""The most evaluators that a `Coverage` names."""
+
+NOT_FINITE = "NotFinite"
+"""The reason for a score that is NaN or infinite."""
+
+ByName = Field(max_length=MAX_NAMES, json_schema_extra=ATOMIC)
+
+
+class RoundScore(StatusModel):
+    """The score of a global model by one metric."""
+
+    metric: ShortText = ""
+    """Metric that ranked the model. The model is ignored if the spec now names another one."""
+
+    mode: Literal["Max", "Min"] = "Max"
+    """Whether a larger (Max) or a smaller (Min) value of the metric was better."""
+
+    round: int
+    """Number of the round that published the global model."""
+
+    value: float
+    """Value of the metric for the global model."""
+
+    of: Literal["Mean", "Worst", "Best"] = "Mean"
+    """Whether the metric's mean, worst or best value over the evaluators ranked the model, as in
+    stop.of; Mean for keep.metric."""
+
+    from_counts: bool = False
+    """Whether `value` is over all records, rather than a mean over participants."""
+
+    values: Annotated[dict[str, float], ByName] | None = None
+    """Each evaluator's value. Without them, models are compared by `value`."""
+
+    not_finite: Annotated[list[ShortText], Field(max_length=MAX_NAMES)] | None = None
+    """The evaluators whose value was NaN or infinite."""
+
+    uncompared_round: int | None = None
+    """An earlier best round that lost only because none of its evaluators scored the next."""
+
+
+class BetterRound(StatusModel):
+    """A round whose model is better than the last one, unless spec.result is Best."""
+
+    round: int
+    """Number of the better round."""
+
+    metric: ShortText
+    """Metric by which it is better."""
+
+    value: float
+    """Its value over the evaluators that scored both models."""
+
+    last_value: float | None = None
+    """The same for the last model, unless a score of that was not finite."""
+
+    evaluators: int | None = None
+    """Number of those evaluators, if others scored only one of the models."""
+
+
+class Coverage(StatusModel):
+    """Who has scored a global model."""
+
+    round: int
+    """Number of the round that published the model."""
+
+    scored: int = 0
+    """Number of evaluators that have a score."""
+
+    missing: int = 0
+    """Number of evaluators that have none."""
+
+    reasons: Annotated[dict[str, ShortText], Field(max_length=MAX_NAMED_MISSING)] = {}
+    """The first of those, each with a reason such as Late or NotFinite."""
+
+    records: int | None = None
+    """Number of test records, if it is known."""
+
+    unweighted: bool = False
+    """Whether means are unweighted, because nobody reported samples."""
+
+
+class EarlierScores(StatusModel):
+    """Each evaluator's last score before this round. If one misses this round's evaluation, that
+    score decides whether the mean reaches stop.target."""
+
+    metric: ShortText
+    """Name of the metric."""
+
+    values: Annotated[dict[str, float], ByName] = {}
+    """Each evaluator's last value, unless that was not finite."""
+
+    samples: Annotated[dict[str, int], ByName] = {}
+    """The number of samples behind each value."""

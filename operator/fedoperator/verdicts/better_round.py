@@ -1,0 +1,92 @@
+"""Says whether an earlier round was better than the last model that a training delivers."""
+
+from collections.abc import Mapping
+
+from fedoperator.api.evaluation import Stop
+from fedoperator.api.score_status import BetterRound, RoundScore
+from fedoperator.api.training import Training
+from fedoperator.common.formatting import pluralize
+from fedoperator.verdicts import direction, main_metric, result, two_rounds
+
+
+def find_better(training: Training) -> BetterRound | None:
+    """The best round, if the training delivers its last model and that one scores worse."""
+    status = training.status
+    if training.spec.delivers_best:
+        return None
+    if status.ranked_rounds is None:
+        return _judge_older_status(training)
+    return status.better_round
+
+
+def judge(
+    best: RoundScore, last: RoundScore | None, weights: Mapping[str, float]
+) -> BetterRound | None:
+    """How `best` beats the last model, if it does. `last` is None if no score of it is finite."""
+    better = BetterRound(round=best.round, metric=best.metric, value=best.value)
+    if last is None:
+        return better
+    found = two_rounds.compare(last, best, weights)
+    if found.newer_wins:
+        return None
+    if found.basis == "NotFinite":
+        return better
+    if found.older == found.newer:  # a tie, or totals that cannot be compared
+        return None
+    return better.replace(value=found.older, last_value=found.newer, evaluators=found.evaluators)
+
+
+def describe(better: BetterRound) -> str:
+    last = "NaN or infinity" if better.last_value is None else f"{better.last_value:.4g}"
+    scores = f"{better.metric} {better.value:.4g} instead of {last}"
+    if better.evaluators is not None:
+        scores += f", at the {pluralize(better.evaluators, 'evaluator')} that scored both"
+    return f"round {better.round} was better ({scores})"
+
+
+def is_kept(training: Training, better: BetterRound) -> bool:
+    """Whether the spec keeps that model. Before version 0.7.0, stop.patience did not."""
+    last = training.status.global_model
+    is_recent = last is not None and better.round > last.round - training.spec.keep.last
+    return is_recent or any(one.round == better.round for one in result.list_protected(training))
+
+
+def choose_criterion(training: Training) -> Stop | None:
+    """The main metric of status.evaluations, if its direction is known."""
+    past = [one.metrics for one in training.status.evaluations or ()]
+    names = main_metric.rank(past, training.spec)
+    criterion = main_metric.find_criterion(names[0], training.spec) if names else None
+    if criterion is None:
+        return None
+    return Stop(metric=names[0], mode="Min" if criterion.less_is_better else "Max", patience=1)
+
+
+def find_best_total(training: Training) -> RoundScore | None:
+    """The best of status.evaluations, for a status from before version 0.8.0."""
+    criterion, status = choose_criterion(training), training.status
+    if criterion is None:
+        return None
+    metric, past = criterion.metric, status.evaluations or ()
+    values = {one.round: one.metrics[metric] for one in past if metric in one.metrics}
+    choose = min if criterion.mode == "Min" else max
+    number = choose(values, key=lambda number: values[number])
+    return RoundScore(
+        metric=metric,
+        mode=criterion.mode or "Max",
+        round=number,
+        value=values[number],
+        from_counts=metric in status.from_counts,
+    )
+
+
+def _judge_older_status(training: Training) -> BetterRound | None:
+    """Before version 0.8.0, a status had only totals, and no `betterRound`."""
+    last = result.find_result(training)
+    best = result.find_best(training) or find_best_total(training)
+    if last is None or best is None:
+        return None
+    value = direction.find_value(best, last.metrics, last.spread)
+    if value is None:
+        return None
+    is_counted = best.of == "Mean" and best.metric in last.from_counts
+    return judge(best, best.replace(value=value, from_counts=is_counted, values=None), {})

@@ -1,0 +1,23 @@
+"""Words what is wrong with a model, alike in every view. Views must escape these texts."""
+
+from fedoperator.common.formatting import join_first
+from fedoperator.verdicts.result import ModelScores
+
+_MAX_NAMES = 3
+
+
+def list_caveats(scores: ModelScores) -> list[str]:
+    """Clauses such as `not evaluated by south (Late)`. They name participants and quote scores, so
+    they are not for sites."""
+    found = []
+    if scores.missing_evaluators:
+        found.append(f"not evaluated by {scores.missing_evaluators}")
+    if scores.absent:
+        found.append(f"trained without {join_first(scores.absent, _MAX_NAMES)}")
+    if (fall := scores.fall) is not None:
+        values = f"{fall.metric} {fall.value:.4g} against {fall.initial:.4g}"
+        doubt = ", which may be chance" if fall.may_be_chance else ""
+        found.append(f"worse than the initial model ({values}{doubt})")
+    if scores.uncompared_round is not None:
+        found.append(f"not compared with round {scores.uncompared_round} (no evaluator in common)")
+    return found

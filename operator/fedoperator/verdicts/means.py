@@ -1,0 +1,31 @@
+"""Averages a metric over evaluators."""
+
+import math
+import re
+from collections.abc import Mapping
+
+from fedoperator.api.metric_names import normalize
+from fedoperator.api.training import TrainingSpec
+from fedtrain import contract
+
+_PERPLEXITY = re.compile("(?!(.*_)?log_)(.*_)?(perplexity|ppl)")
+
+
+def weigh(spec: TrainingSpec, samples: Mapping[str, int | None]) -> dict[str, float]:
+    """Each evaluator's weight by spec.weight with its limit, as in training. All weights are equal
+    if an evaluator reported no samples."""
+    by = spec.weight.by if all(samples.values()) else "Uniform"
+    return {
+        name: contract.compute_weight(count or 0, by, spec.weight.max)
+        for name, count in samples.items()
+    }
+
+
+def average(metric: str, values: Mapping[str, float], weights: Mapping[str, float]) -> float:
+    """The weighted mean of the evaluators' values. That of perplexities is geometric, which makes
+    it the perplexity of the mean loss."""
+    total = sum(weights[name] for name in values)
+    shares = [(value, weights[name] / total) for name, value in values.items()]
+    if _PERPLEXITY.fullmatch(normalize(metric)) and all(value > 0 for value in values.values()):
+        return math.prod(math.pow(value, share) for value, share in shares)
+    return sum(value * share for value, share in shares)
