@@ -13,8 +13,9 @@ import pytest
 import yaml
 
 from fedoperator.tracking import mlflow, run_data
-from fedoperator.tracking.sync import TrackerRejected
+from fedoperator.tracking.sync import TrackerRejected, catch_up
 from tests.support.local.federation import Federation
+from tests.support.rounds.flawed_result import finish_flawed
 from tests.support.tiers import for_release
 from tests.support.tracking.event_files import read
 from tests.support.tracking.mlflow_server import runs, steps, track
@@ -267,3 +268,20 @@ def a_long_life(out: Path, folder: Path, *, rounds: int) -> Path:
     status = yaml.safe_load((folder / "status.yaml").read_text())
     (folder / "status.yaml").write_text(yaml.safe_dump({**status, "round": rounds}))
     return folder
+
+
+def test_runs_are_sorted_by_the_models_that_they_deliver(client: Any, server: str) -> None:
+    clusters = {
+        "peaked": finish_flawed(),
+        "steady": finish_flawed((0.5, 0.6, 0.7, 0.76), result="Last"),
+    }
+    for name, cluster in [*clusters.items()] * 2:
+        sink = mlflow.MlflowTracker(server, per_namespace=False, experiment="sorted")
+        catch_up(cluster.training.replace(name=name, uid=name), cluster.round, sink)
+    experiment = client.get_experiment_by_name("sorted").experiment_id
+    first, second = client.search_runs([experiment], order_by=["metrics.`result/accuracy` DESC"])
+    assert steps(client, first.info.run_id, "result/accuracy") == [(3, 0.9)]
+    assert steps(client, second.info.run_id, "result/accuracy") == [(3, 0.76)]
+    assert (first.data.metrics["model/round"], first.data.metrics["global/accuracy"]) == (2, 0.5)
+    assert "south" in first.data.tags[run_data.CAVEATS_TAG]
+    assert run_data.CAVEATS_TAG not in second.data.tags

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from fedoperator.tracking import run_data, tensorboard
-from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
+from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable, catch_up
 from fedoperator.tracking.tensorboard import FILE, TensorBoardTracker
 from fedtrain.common import locks
+from tests.support.rounds.flawed_result import finish_flawed
 from tests.support.share_imitation import mount_as
 from tests.support.tracking.event_files import read
 
@@ -133,3 +134,16 @@ def test_only_some_files_of_many_trainings_are_open(
     for run in runs:
         writer.abandon(run)
         assert read(tmp_path / f"{run.name}-{run.uid}")["global/a"] == [(0, 0.0), (1, 0.5)]
+
+
+def test_the_result_is_written_once_with_its_round_and_caveats(tmp_path: Path) -> None:
+    cluster = finish_flawed()
+    for _ in range(2):
+        board = TensorBoardTracker(tmp_path, per_namespace=False)
+        _, folder = catch_up(cluster.training, cluster.round, board)
+    shown = read(Path(folder))
+    assert [step for step, _ in shown["global/accuracy"]][-3:] == [1, 2, 3]
+    assert shown["result/accuracy"] == [(3, pytest.approx(0.9))]
+    assert shown["model/round"] == [(3, 2)]
+    assert shown["model/missing_evaluators"] == shown["model/worse_than_initial"] == [(3, 1)]
+    assert "south" in shown["model/caveats"][0][1]

@@ -98,6 +98,8 @@ class MlflowTracker:
     def update_run(self, run: TrackedRun) -> str:
         from mlflow.entities import Param
 
+        if run.result is not None:
+            self.send(run, run.result)
         known = self._known[self._key(run)]
         with self._translating_errors(run):
             params = [Param(k, v) for k, v in run.params.items() if k not in known.params]

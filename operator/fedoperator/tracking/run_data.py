@@ -20,8 +20,10 @@ from fedoperator.common.formatting import seconds_between, truncate
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.scores import evaluation
 from fedoperator.rounds.scores.totals import Totals
+from fedoperator.tracking.caveat_counts import count_caveats
 from fedoperator.verdicts import guarantee, memorization
-from fedoperator.verdicts.result import find_result, focus_on_result
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import Result, find_result
 from fedtrain import contract
 
 MAX_PARTICIPANTS = 64
@@ -36,13 +38,22 @@ MAX_TEXT = 500
 STEP_MARKER = "round/invited"
 """Name of the value that every step has: the number of invited participants."""
 
+RESULT_MARKER = "model/round"
+"""Name of the value that every result has: the round that published it."""
+
+CAVEATS_TAG = "fedtrain.model.caveats"
+
 State = Literal["Running", "Succeeded", "Failed", "Abandoned"]
 _NOT_TRACKED = frozenset({"exchange", "security", "network"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackedRun:
-    """A training as a tracker's run. `params` are the spec's immutable fields."""
+    """A training as a tracker's run. `params` are the spec's immutable fields.
+
+    `result` has the values of the delivered model, at the last step. It is None until the training
+    has succeeded, because a tracker cannot take a value back.
+    """
 
     uid: str
     name: str
@@ -53,6 +64,7 @@ class TrackedRun:
     finished_at: datetime | None
     params: Mapping[str, str]
     tags: Mapping[str, str]
+    result: "Step | None" = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,6 +81,7 @@ def build_run(training: Training) -> TrackedRun:
     status, configured = training.status, training.spec.tracking
     mlflow = configured.mlflow if configured is not None else None
     final_state: State = "Succeeded" if status.phase == "Succeeded" else "Failed"
+    result = find_result(training)
     return TrackedRun(
         uid=training.uid,
         name=training.name,
@@ -78,8 +91,19 @@ def build_run(training: Training) -> TrackedRun:
         started_at=status.started_at,
         finished_at=status.finished_at,
         params=_params(training),
-        tags=_qualify(_tags(training)),
+        tags=_qualify(_tags(training, result)),
+        result=_build_result_step(training, result),
     )
+
+
+def _build_result_step(training: Training, result: Result | None) -> Step | None:
+    status = training.status
+    if result is None or status.phase != "Succeeded" or status.finished_at is None:
+        return None
+    values = dict(_add_prefix("result", result.metrics))
+    values |= _add_prefix("model", count_caveats(result))
+    values[RESULT_MARKER] = result.round
+    return Step(number=status.round, at=status.finished_at, values=values, tags={})
 
 
 def is_final(training: Training, record: FederatedRound) -> bool:
@@ -201,11 +225,10 @@ def _flatten(name: str, value: Any) -> Iterator[tuple[str, str]]:
         yield re.sub(r"[^A-Za-z0-9_.\- ]", "_", name)[:250], truncate(text, MAX_TEXT)
 
 
-def _tags(training: Training) -> dict[str, str]:
+def _tags(training: Training, result: Result | None) -> dict[str, str]:
     status = training.status
-    result, caveat = find_result(training), guarantee.judge_training(training).caveat
+    caveat = guarantee.judge_training(training).caveat
     model = result.model if result else None
-    totals = Totals.from_training(focus_on_result(training))
     optional = {"epsilon.caveat": caveat}
     # A tracker charts the counts of all rounds, even if the result itself was not checked.
     if rounds := memorization.describe_rounds(training):
@@ -222,7 +245,8 @@ def _tags(training: Training) -> dict[str, str]:
         "model.round": str(model.round) if model else "",
         "model.digest": model.digest if model else "",
         "model.path": model.path if model else "",
-        "model.metrics": totals.format(", ") if result and result.metrics else "",
+        "model.metrics": Totals.from_scores(result).format(", ") if result else "",
+        "model.caveats": "; ".join(list_caveats(result)) if result else "",
         "model.base": (model.base_model or "") if model else "",
     } | {name: text for name, text in optional.items() if text}
 

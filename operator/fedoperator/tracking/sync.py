@@ -27,7 +27,7 @@ class Sink(Protocol):
         """Send the next step of the run to the tracker, with all values of this step."""
 
     def update_run(self, run: TrackedRun) -> str:
-        """Send the run's state, parameters and tags, and return where users can find it."""
+        """Send the run's state, parameters, tags and result, and return where users can find it."""
 
     def abandon(self, run: TrackedRun) -> None:
         """End a run that will get no more steps although its training has not finished."""

@@ -1,4 +1,4 @@
-"""Writes a TensorBoard event file per training, with one event per round.
+"""Writes a TensorBoard event file per training, with one event per round and one for the result.
 
 This uses TensorBoard's record writer, not torch, and drops a partial event left by a killed writer.
 """
@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from fedoperator.tracking.run_data import Step, TrackedRun
+from fedoperator.common import escape
+from fedoperator.tracking.run_data import CAVEATS_TAG, RESULT_MARKER, Step, TrackedRun
 from fedoperator.tracking.sync import TrackerRejected, TrackerUnavailable
 from fedtrain.common import installation, locks, mounts
 
@@ -30,6 +31,7 @@ class _OpenFile:
     file: BinaryIO
     steps: int
     resources: contextlib.ExitStack
+    has_result: bool = False
 
 
 class TensorBoardTracker:
@@ -56,6 +58,9 @@ class TensorBoardTracker:
         from tensorboard.compat.proto import event_pb2, summary_pb2
 
         values = [summary_pb2.Summary.Value(tag=k, simple_value=v) for k, v in step.values.items()]
+        is_result = RESULT_MARKER in step.values
+        if is_result and (caveats := run.tags.get(CAVEATS_TAG)):
+            values.append(_build_text("model/caveats", caveats))
         event = event_pb2.Event(
             wall_time=step.at.timestamp(),
             step=step.number,
@@ -64,8 +69,11 @@ class TensorBoardTracker:
         with self._writing(run):
             _append(self._files[run.uid].file, event)
             self._files[run.uid].steps = step.number + 1
+            self._files[run.uid].has_result = is_result
 
     def update_run(self, run: TrackedRun) -> str:
+        if run.result is not None and not self._files[run.uid].has_result:
+            self.send(run, run.result)
         if run.state != "Running":
             self._close(run.uid)
         return str(self._folder(run))
@@ -100,7 +108,9 @@ class TensorBoardTracker:
         except DecodeError as error:
             remedy = "move it aside, and all rounds that still have a FederatedRound are rewritten"
             raise TrackerRejected(f"{folder / FILE} is damaged; {remedy}") from error
-        return _OpenFile(file, 0 if event.file_version else event.step + 1, resources.pop_all())
+        steps = 0 if event.file_version else event.step + 1
+        has_result = any(value.tag == RESULT_MARKER for value in event.summary.value)
+        return _OpenFile(file, steps, resources.pop_all(), has_result)
 
     def _close(self, uid: str) -> None:
         opened = self._files.pop(uid, None)
@@ -115,6 +125,17 @@ class TensorBoardTracker:
             self._close(run.uid)
             detail = error.strerror or error
             raise TrackerUnavailable(f"cannot write to {self._folder(run)}: {detail}") from error
+
+
+def _build_text(tag: str, text: str) -> Any:
+    """A value for the Text tab, which renders Markdown, but not within an indented line."""
+    from tensorboard.compat.proto import summary_pb2, types_pb2
+
+    value = summary_pb2.Summary.Value(tag=tag)
+    value.metadata.plugin_data.plugin_name = "text"
+    value.tensor.dtype = types_pb2.DT_STRING
+    value.tensor.string_val.append(f"    {escape.line(text)}".encode())
+    return value
 
 
 def _append(file: BinaryIO, event: Any) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 
-def read(folder: Path) -> dict[str, list[tuple[int, float]]]:
+def read(folder: Path) -> dict[str, list[tuple[int, float | str]]]:
     """The tracked values in a folder of event files, as TensorBoard shows them."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # TensorBoard's dependencies cause warnings
@@ -20,5 +20,7 @@ def read(folder: Path) -> dict[str, list[tuple[int, float]]]:
     } | {name: [(e.step, e.value) for e in found.Scalars(name)] for name in tags["scalars"]}
 
 
-def _value(event: Any) -> float:
+def _value(event: Any) -> float | str:
+    if event.tensor_proto.string_val:
+        return event.tensor_proto.string_val[0].decode().strip()
     return float(event.tensor_proto.float_val[0])
