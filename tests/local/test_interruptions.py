@@ -1,5 +1,6 @@
 """`fedtrain run` continues after an interruption at any point, and leaves no process running."""
 
+import re
 import signal
 from typing import Any
 
@@ -42,6 +43,16 @@ def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_fail
         assert federation.processes == []
     assert federation.run().returncode == 0
     assert [p["state"] for p in federation.records[1]["status"]["participants"]] == ["Accepted"]
+
+
+def test_a_run_that_is_resumed_years_later_misses_no_deadline(federation: Any) -> None:
+    federation.of({"a": ["--sleep", "2"]}, rounds=1, quorum={"deadline": "1h", "onMiss": "Fail"})
+    log = federation.out / "logs" / "linear-train-1-a-1.log"
+    federation.kill_after(lambda: log.exists() and "says" in log.read_text())
+    assert federation.records[1]["status"]["participants"][0]["state"] == "Running"
+    for file in (*federation.out.glob("rounds/*.yaml"), *federation.out.glob("pauses.json")):
+        file.write_text(re.sub(r"20\d\d(?=-\d\d-\d\dT)", "2020", file.read_text()))
+    assert federation.run().returncode == 0
 
 
 @pytest.mark.release

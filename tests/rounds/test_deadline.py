@@ -3,7 +3,10 @@
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from fedoperator.rounds.observed import Problem, WorkloadState
+from fedtrain.contract import Role
 from tests.support.rounds.simulator import a_cluster
 
 QUORUM = {"minimum": 2, "deadline": "10m"}
@@ -124,3 +127,30 @@ def test_who_is_late_because_its_node_is_gone_is_charged_with_nothing():
     late = cluster.settle().participant("north", 1)
     assert (late.state, late.failure) == ("Late", "Free")
     assert late.message.endswith("(10m): NodeNotReady: Node is not ready")
+
+
+@pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE])
+@pytest.mark.parametrize("has_started", [True, False])
+@pytest.mark.parametrize(("is_rerun", "minutes_left"), [(False, 4), (True, 10)])
+def test_a_pause_stops_the_deadline_and_a_rerun_restarts_it(
+    role, has_started, is_rerun, minutes_left
+):
+    def state():
+        tasks = cluster.settle().round(1).status.tasks()
+        return next(task.state for its, task in tasks if (its, task.name) == (role, "north"))
+
+    cluster = a_cluster(rounds=1, quorum=QUORUM, evaluation={"by": "Participants"}).in_round(1)
+    while not cluster.active_tasks(role):
+        cluster.succeed_all()
+    cluster.succeed(cluster.task("south", role))
+    cluster.succeed(cluster.task("east", role))
+    if has_started:
+        ready(cluster)
+    for _ in range(2):
+        cluster.settle().advance_time(minutes=3)
+        cluster.pause(hours=8)
+    cluster.restarted_at = cluster.now if is_rerun else None
+    cluster.advance_time(minutes=minutes_left, seconds=-1)
+    assert state() != "Late"
+    cluster.advance_time(seconds=1)
+    assert state() == "Late"

@@ -147,3 +147,87 @@ def test_a_thousand_random_histories_end_without_training_a_finished_task_again(
     counts = sum((History(seed).run() for seed in range(1000)), Counter())
     assert counts["Succeeded"] + counts["Failed"] == 1000
     assert counts["late after ten deadlines out of reach"] > 0
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_a_pause_does_not_count_towards_ten_deadlines_of_absence(start, has_started):
+    cluster = until_invited(start("north", quorum={"onMiss": "Fail"}), Role.TRAIN)
+    if has_started:
+        until_running(cluster)
+    wait(cluster, 10, "agent north")
+    cluster.pause(hours=8)
+    assert wait(cluster, 9, "agent north") != "Failed"
+    assert wait(cluster, 4, "agent north") == "Failed"
+
+
+def until_invited(cluster: SiteCluster, role: Role) -> SiteCluster:
+    for _ in range(100):
+        cluster.step()
+        if cluster.active_tasks(role):
+            return cluster
+    raise AssertionError(f"no task has the role {role}")
+
+
+def start_evaluating(start: Start, sites: str = "north", **changes: Any) -> SiteCluster:
+    """A training whose first evaluation has just begun, and whose quorum needs a site."""
+    spec = {"rounds": 2, "quorum": {"minimum": 2}, "evaluation": {"by": "Participants"}}
+    return until_invited(start(sites, "here", **spec | changes), Role.EVALUATE)
+
+
+def evaluation_state(cluster: SiteCluster, name: str = "north") -> str:
+    return next(task.state for task in cluster.round(1).status.evaluation if task.name == name)
+
+
+@pytest.mark.parametrize("stop", [None, {"metric": "loss", "patience": 3}])
+@pytest.mark.parametrize("has_started", [True, False])
+def test_an_evaluation_waits_for_a_site_that_the_next_round_needs(start, has_started, stop):
+    cluster = start_evaluating(start, stop=stop)
+    cluster.sites["north"].download, cluster.sites["north"].has_cluster = 3, False
+    wait(cluster, int(has_started))
+    assert evaluation_state(cluster) == ("Running" if has_started else "Invited")
+    wait(cluster, 12, "agent north")
+    assert wait(cluster, 8) == "Succeeded"
+    assert evaluation_state(cluster) == "Reported"
+
+
+def test_an_evaluation_waits_for_ten_deadlines_at_most(start):
+    cluster = start_evaluating(start)
+    cluster.pause(hours=8)
+    wait(cluster, 19, "agent north")
+    assert evaluation_state(cluster) == "Invited"
+    wait(cluster, 1, "agent north")
+    assert evaluation_state(cluster) == "Late"
+
+
+@pytest.mark.parametrize(
+    ("down", "changes"),
+    [
+        ("agent north", {"rounds": 1}),
+        ("agent north", {"quorum": {"minimum": 1}}),
+        ("consent north", {}),
+    ],
+)
+def test_an_evaluation_does_not_wait_for_a_spare_site_or_a_refusal(start, down, changes):
+    cluster = start_evaluating(start, **changes)
+    wait(cluster, 2, down)
+    assert evaluation_state(cluster) == "Late"
+
+
+@pytest.mark.parametrize("cause", ["failure", "slow script", "last update has arrived"])
+def test_an_evaluation_waits_only_if_an_absence_holds_up_the_training(start, cause):
+    cluster, down = start_evaluating(start), ["agent north"]
+    if cause == "failure":
+        cluster.fail(cluster.task("north", Role.EVALUATE))
+    elif cause == "slow script":
+        cluster.sites["north"].run, down = 1000, []
+    else:
+        cluster.succeed(cluster.task("north"))
+    wait(cluster, 4, *down)
+    assert evaluation_state(cluster) == "Late"
+
+
+def test_an_evaluation_stops_waiting_once_enough_sites_are_back(start):
+    cluster = start_evaluating(start, "north south", rounds=3)
+    wait(cluster, 5, "agent north", "agent south")
+    wait(cluster, 3, "agent south")
+    assert (evaluation_state(cluster), evaluation_state(cluster, "south")) == ("Reported", "Late")

@@ -207,3 +207,14 @@ def test_a_check_that_hangs_ends_with_a_warning():
     cluster.mark_ready(check_of(cluster))
     cluster.now = cluster.settle().last_plan.wake_at
     assert (state_of(cluster)[0], list_warnings(cluster)) == (1, ["OutputUnchecked"])
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_a_pause_does_not_end_the_check(has_started):
+    cluster = checking()
+    if has_started:
+        cluster.mark_ready(check_of(cluster))
+    cluster.settle().pause(hours=8)
+    assert (state_of(cluster)[0], list_warnings(cluster)) == (0, [])
+    cluster.advance_time(minutes=15)
+    assert (state_of(cluster)[0], list_warnings(cluster)) == (1, ["OutputUnchecked"])

@@ -19,6 +19,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.client import invited_sites, site_reader
 from fedoperator.client.manifest import Manifest
 from fedoperator.client.training_reader import LocalSource
+from fedoperator.common import pauses
 from fedoperator.common.errors import UsageError
 from fedoperator.local import (
     base_model,
@@ -33,6 +34,7 @@ from fedoperator.local import (
 from fedoperator.local.console import Console
 from fedoperator.local.data_warnings import DataWarnings
 from fedoperator.local.participant_edits import ParticipantWatcher
+from fedoperator.local.pause_log import PauseLog
 from fedoperator.local.site_keys import SiteKeyWatcher
 from fedoperator.local.suspension import SuspensionWatcher
 from fedoperator.local.tracker_process import TrackerProcess
@@ -70,7 +72,7 @@ _MAX_INTERVAL = 1.0
 _DRAIN_SECONDS = 10.0
 """Seconds that the scripts of resident processes get to exit after the training has ended."""
 _LONGEST_PAUSE = timedelta(seconds=30)
-"""A run reconciles every second, so after such a pause the machine has slept."""
+"""A run reconciles every second, so after such a pause the sites may have to reconnect."""
 _ACTIVITY_INTERVAL = timedelta(seconds=2)
 """How often the status is written for its progress alone, which other commands read from it."""
 EXIT_UNFINISHED = 3
@@ -257,8 +259,9 @@ class Runner:
         """Newer than that in the status, and with all tasks."""
         self._deleted_before = 0
         """Number of the round before which all FederatedRounds are deleted."""
-        self._blocked_since: float | None = None
+        self._blocked_since: datetime | None = None
         self._watching_since = self._decided_at = datetime.now(UTC)
+        self._pause_log = PauseLog(folder, self._decided_at, output.warn)
         self._tried: set[Role] = set()
         """The kinds of work that this run has started, so that earlier failures don't end it."""
         self.apply_edits: Callable[[Training], Training] = lambda training: training
@@ -356,7 +359,16 @@ class Runner:
         if now - self._decided_at > _LONGEST_PAUSE:
             self._watching_since = now
         self._decided_at = now
-        observed = replace(self._executor.observe(), watching_since=self._watching_since)
+        if not training.status.terminal:
+            self._pause_log.note_alive(now)
+        if known and known[0].status.started_at is not None and self._blocked_since is None:
+            self._pause_log.forget_before(known[0].status.started_at)
+        observed = replace(
+            self._executor.observe(),
+            watching_since=self._watching_since,
+            pauses=self._pause_log.pauses,
+            restarted_at=self._pause_log.started_at,
+        )
         if readiness.needs_sites(training):
             observed = replace(observed, sites=site_status_file.read(self._run_dir))
         plan = decide(training, known, observed, now)
@@ -452,7 +464,7 @@ class Runner:
             )
             return EXIT_UNFINISHED
         if status.phase == "Blocked" and self._blocked_since is None:
-            self._blocked_since = time.monotonic()
+            self._blocked_since = self._decided_at
         # Participants' retries unblock it for a while, so only a new model resets the timer.
         if self._blocked_since is None or status.phase != "Blocked":
             return None
@@ -461,8 +473,9 @@ class Runner:
             return None
         is_stuck = current is not None and outlook.is_hopeless(self._training, current, self._tried)
         unrecoverable = is_stuck and not self._is_listening
-        timeout = math.inf if give_up_after is None else give_up_after.total_seconds()
-        if time.monotonic() - self._blocked_since < (0.0 if unrecoverable else timeout):
+        timeout = timedelta.max if give_up_after is None else give_up_after
+        waited = pauses.measure(self._blocked_since, self._decided_at, self._pause_log.pauses)
+        if waited < timeout and not unrecoverable:
             return None
         self._console.close()
         self._console.warn(f"Blocked: {status.reason}: {status.message}; {RESUME_HINT}")

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 from fedoperator.common.formatting import format_duration, join_first
 from fedoperator.local.console import Console
+from fedoperator.local.pause_log import LONGEST_GAP
 from fedoperator.runtime.gateway import notice_files
 from fedoperator.runtime.gateway.gateway_process import GatewayProcess
 from fedoperator.runtime.gateway.notice_files import Confirmation
@@ -71,13 +72,16 @@ def wait_for_sites(
     `is_rerun` says whether the training was in `phase` before this run began. A run that goes
     on afterward passes `is_resumed`, which ends the wait without a report.
     """
-    began, has_printed, were_busy = time.monotonic(), False, set[str]()
+    polled_at, waited = time.monotonic(), 0.0
+    has_printed, were_busy = False, set[str]()
     what = "fetch the final model" if phase == "Succeeded" else "stop"
     while True:
         gateway.poll()
         if is_resumed is not None and (is_resumed() or signals.received):
             return
-        found, waited = notice_files.read_confirmations(folder), time.monotonic() - began
+        found, now = notice_files.read_confirmations(folder), time.monotonic()
+        waited += min(now - polled_at, LONGEST_GAP.total_seconds())  # a pause does not count
+        polled_at = now
         awaited = [name for name, one in found.sites.items() if is_awaited(one, is_rerun=is_rerun)]
         were_busy |= {name for name, one in found.sites.items() if one.is_busy}
         is_current = found.phase == phase

@@ -8,6 +8,7 @@ from typing import Any
 from fedoperator.api.site import SiteStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.common.pauses import Pause, find_end
 from fedoperator.rounds.observed import (
     HUB,
     AttemptKey,
@@ -28,7 +29,7 @@ class Context:
         workloads: the status of each attempt that has a Job or a hub report.
         resident_jobs: the Jobs of resident pods and of the hub, by `AttemptKey.resident`.
         prepared: whether the folders, the base model and any hub are ready for participants.
-        watching_since, sites: as in `Observed`.
+        watching_since, pauses, restarted_at, sites: as in `Observed`.
         has_queue: whether Kueue manages any Job in this cluster.
         last_freed_at: when a participant's Job in this cluster last ended, which freed its
             resources, or `now` while one is running.
@@ -41,6 +42,8 @@ class Context:
     resident_jobs: Mapping[str, ResidentJob] = field(default_factory=dict)
     prepared: bool = False
     watching_since: datetime | None = None
+    pauses: tuple[Pause, ...] = ()
+    restarted_at: datetime | None = None
     sites: Mapping[str, SiteStatus] | None = None
     has_queue: bool = False
     last_freed_at: datetime | None = None
@@ -84,6 +87,15 @@ class Context:
         if moment is None or self.spec_changed:
             return True
         return self.now >= moment or moment - self.now > MAX_BACKOFF
+
+    def find_end(self, start: datetime, limit: timedelta) -> datetime:
+        """When a time limit ends. Use this instead of `start + limit`, which would count pauses."""
+        return find_end(start, limit, self.pauses)
+
+    def find_local_end(self, start: datetime, limit: timedelta) -> datetime:
+        """The same for a task that is not at a site. Its process ends with `fedtrain run`, so it
+        needs its whole time again after a restart."""
+        return self.find_end(max(start, self.restarted_at or start), limit)
 
     def clamp(self, moment: datetime | None) -> datetime:
         """`moment`, or now if it is None or (because another operator's clock ran ahead) later."""

@@ -101,6 +101,8 @@ def _build_context(training: Training, observed: Observed, now: datetime) -> Con
         now=now,
         resident_jobs=residents,
         watching_since=since,
+        pauses=observed.pauses,
+        restarted_at=observed.restarted_at,
         sites=observed.sites,
         has_queue=any(job.queue for job in observed.workloads),
         last_freed_at=_find_last_freed_at(observed.workloads, now),
@@ -183,7 +185,7 @@ def _advance_rounds(context: Context, rounds: Rounds) -> Rounds:
             is_spent = privacy_budget.is_exhausted(context.spec, current)
             is_result = is_spent or current.status.phase == "Abandoned"
             rounds[number - 1] = phases.advance_evaluation(
-                context, previous, is_result=is_result, is_spent=is_spent
+                context, previous, following=current, is_result=is_result, is_spent=is_spent
             )
         if not phases.can_begin_next(context, rounds):
             return rounds

@@ -9,6 +9,7 @@ from typing import Any
 from fedoperator.api import reasons
 from fedoperator.api.reasons import Trait
 from fedoperator.api.site import SiteStatus
+from fedoperator.common.pauses import Pause
 from fedtrain.contract import Role, resident_name
 
 STARTUP_GRACE = timedelta(seconds=30)
@@ -20,6 +21,9 @@ SIDECAR_RUNS = "SidecarRuns"
 
 NODE_PRESSURE = "NodePressure"
 """Reason of a task whose pod was evicted because its node ran low on memory or disk."""
+
+UPLOAD_OVERDUE = "UploadOverdue"
+"""Reason of a task whose upload continues after its deadline."""
 
 SITE_AWAY = "SiteAway"
 """Reason of a task whose site's agent no longer answers; its pods may still be running."""
@@ -165,6 +169,8 @@ class Observed:
         problems: why the API server rejected a Job, by the workload's name.
         reports_since: since when the hub's reports have been complete, or None if they are not.
         watching_since: when the operator or `fedtrain run` last started to watch the training.
+        pauses: when `fedtrain run` was stopped, in order. A cluster has none.
+        restarted_at: when `fedtrain run` last started, and with it the tasks on its machine.
         sites: their status by name, while `readiness.needs_sites` and if it can be read.
     """
 
@@ -173,6 +179,8 @@ class Observed:
     reports: tuple[HubReport, ...] = ()
     reports_since: datetime | None = None
     watching_since: datetime | None = None
+    pauses: tuple[Pause, ...] = ()
+    restarted_at: datetime | None = None
     sites: Mapping[str, SiteStatus] | None = None
 
 

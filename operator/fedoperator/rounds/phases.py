@@ -178,10 +178,16 @@ def _advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
 
 
 def advance_evaluation(
-    context: Context, rnd: FederatedRound, *, is_result: bool = False, is_spent: bool = False
+    context: Context,
+    rnd: FederatedRound,
+    *,
+    following: FederatedRound | None = None,
+    is_result: bool = False,
+    is_spent: bool = False,
 ) -> FederatedRound:
     """Begin a published round's evaluation, fine-tuning and baseline Alone when they are due. For
-    `is_result`, see `evaluation.is_due`, and for `is_spent`, `personalization.has_final_model`."""
+    `is_result`, see `evaluation.is_due`, and for `is_spent`, `personalization.has_final_model`.
+    `following` is the next round, if that has begun."""
     if rnd.status.phase != "Published":
         return rnd
     # Truncate first, so that every reconciliation averages the same metrics.
@@ -192,7 +198,7 @@ def advance_evaluation(
         partial(baseline_alone.begin, is_spent=is_spent),
     ):
         rnd = begin(context.training, rnd)
-        rnd = rnd.replace(status=deadline.enforce(context, rnd))
+        rnd = rnd.replace(status=deadline.enforce(context, rnd, following))
         if scoring.is_pending(rnd.status):
             orphan = exchange_setup.find_orphan(context, Role.SCORE, rnd.spec.round)
             rnd = scoring.begin(context.training, rnd, orphan)

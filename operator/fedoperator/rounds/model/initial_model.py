@@ -86,7 +86,7 @@ def turn_ends_at(context: Context, task: TaskStatus) -> datetime | None:
     turn = min(max(deadline, STARTUP_GRACE) * passes, _LONGEST_TURN)
     if task.reason == SITE_AWAY and not is_running:
         turn = retry.backoff(task.attempt)
-    ends_at = job.created_at + turn
+    ends_at = context.find_end(job.created_at, turn)
     return outages.postpone(context, job, ends_at, turn) if job.at_site else ends_at
 
 

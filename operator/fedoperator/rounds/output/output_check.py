@@ -93,14 +93,14 @@ def _limit_wait(context: Context, task: TaskStatus) -> TaskStatus:
         # This reason can be missing for a moment, which must not end the check.
         is_near = task.not_before - context.now <= PATIENCE
         return task.replace(not_before=context.now + 2 * PATIENCE) if is_near else task
-    if context.now < task.not_before:
+    if context.now < context.find_local_end(task.not_before - PATIENCE, PATIENCE):
         return task
     cause = f": {task.message}" if task.message else ""
     return _give_up(task, f"its pod did not start within five minutes{cause}")
 
 
 def _limit_run(context: Context, task: TaskStatus) -> TaskStatus:
-    ends_at = context.clamp(task.started_at) + RUNNING_TIME
+    ends_at = context.find_local_end(context.clamp(task.started_at), RUNNING_TIME)
     if context.now < ends_at:
         return task.replace(not_before=ends_at)
     return _give_up(task, "its pod did not finish within 15 minutes; see whether the volume hangs")

@@ -3,25 +3,36 @@
 Such a task has no deadline until the quorum has reported. So that it cannot hold up a round that
 others could finish, the round stops counting on it one deadline after its invitation. If a missing
 result fails the training, an absent site is eventually late, but one that awaits consent never is.
+
+An evaluation waits for an absent site if the next round has no quorum without it, because going on
+would lose the site's score and save no time.
 """
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from fedoperator.api import reasons
 from fedoperator.api.reasons import Trait
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
     DOWNLOADING,
+    UPLOAD_OVERDUE,
     UPLOADING,
 )
+from fedoperator.rounds.privacy import privacy_budget
 from fedtrain.contract import Role
 
 AWAITS_CONSENT = reasons.select(Trait.AWAITS_CONSENT)
 """Reasons of a task that the site does not run until the data owner agrees."""
 
-ON_ITS_WAY = (DOWNLOADING, UPLOADING, "Queued")
+DELAYS_START = (DOWNLOADING, "Queued")
+"""Reasons of a task that will start without anybody's help."""
+
+ON_ITS_WAY = (*DELAYS_START, UPLOADING)
 """Reasons of a task that gets on without anybody's help."""
 
 _ABSENT = reasons.select(Trait.ABSENT)
@@ -46,3 +57,41 @@ def track(task: TaskStatus, now: datetime, patience: timedelta | None) -> TaskSt
     if patience is not None and task.state == "Invited" and task.reason in _ABSENT:
         until = min(task.not_before or now + patience, now + patience)
     return task if until == task.not_before else task.replace(not_before=until)
+
+
+def list_awaited_evaluators(
+    context: Context,
+    rnd: FederatedRound,
+    overdue: Sequence[TaskStatus],
+    following: FederatedRound | None,
+) -> set[str]:
+    """The evaluators that a round waits for beyond their deadline, because a later round has no
+    quorum without them. `following` is the next round, if that has begun."""
+    spec, newest = context.spec, following or rnd
+    absent = {task.name for task in overdue if _is_absent_or_returning(context, rnd, task)}
+    if not absent:
+        return set()
+    # Those that started later are not overdue yet, but the quorum lacks them too.
+    absent |= {t.name for t in rnd.status.evaluation if t.reason in _ABSENT and not t.failures}
+    if newest.spec.round >= spec.rounds:
+        if newest.status.phase not in ("Preparing", "Training"):
+            return set()
+        absent -= {task.name for task in newest.status.participants if task.state == "Reported"}
+    trainers = {one.name for one in spec.participants} - {*privacy_budget.list_spent(spec, newest)}
+    if len(trainers - absent) < spec.quorum.minimum <= len(trainers):
+        return absent & trainers
+    return set()
+
+
+def _is_absent_or_returning(context: Context, rnd: FederatedRound, task: TaskStatus) -> bool:
+    """Whether an evaluator at a site is held up, but not by a refusal, a failure or its script."""
+    if context.spec.site_for(task.name) is None or task.failures:
+        return False
+    job = context.find_job(Role.EVALUATE, rnd.spec.round, task)
+    if job is not None and not job.at_site:  # `fedtrain run` without --listen
+        return False
+    if task.state == "Retrying":
+        return task.reason == "Disrupted"
+    if not task.reason:  # The site has just returned, or the gateway has yet to miss it.
+        return task.state == "Invited"
+    return task.reason in (*_ABSENT, *ON_ITS_WAY, UPLOAD_OVERDUE)

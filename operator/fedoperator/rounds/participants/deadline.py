@@ -9,7 +9,8 @@ is missing, or while they wait for their turn in `fedtrain run`, which is sure t
 
 A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
 because another attempt would only train again and then meet the same line. So does a site that went
-silent, whose output may be finished. See also `outages`, and `absence` for sites that never start.
+silent, whose output may be finished. See also `outages`, `common.pauses`, and `absence` for sites
+that never start or that miss an evaluation.
 """
 
 from collections.abc import Iterator
@@ -29,6 +30,7 @@ from fedoperator.rounds.observed import (
     LACKING_ROOM,
     QUEUED,
     SITE_AWAY,
+    UPLOAD_OVERDUE,
     UPLOADING,
     Failure,
 )
@@ -37,9 +39,6 @@ from fedtrain.contract import Role
 
 OPENING_TIMEOUT = timedelta(minutes=30)
 """Time limit for the task of a key holder if the training has no quorum.deadline."""
-
-UPLOAD_OVERDUE = "UploadOverdue"
-"""Reason of a task whose upload continues after its deadline."""
 
 MAX_DEADLINES = 10
 """How many deadlines a task with an extension may take in all, before the round goes on, fails or
@@ -50,8 +49,11 @@ _INTERRUPTED = reasons.select(Trait.INTERRUPTS_UPLOAD)
 _LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
-def enforce(context: Context, rnd: FederatedRound) -> RoundStatus:
-    """Mark a round's late tasks, and record when the deadline of its waiting tasks started."""
+def enforce(
+    context: Context, rnd: FederatedRound, following: FederatedRound | None = None
+) -> RoundStatus:
+    """Mark a round's late tasks, and record when the deadline of its waiting tasks started.
+    `following` is the next round, if that has begun."""
 
     def is_overdue(role: Role, task: TaskStatus) -> bool:
         at = _due_at(context, clocked, role, task)
@@ -60,6 +62,11 @@ def enforce(context: Context, rnd: FederatedRound) -> RoundStatus:
     def in_time(role: Role, task: TaskStatus) -> TaskStatus:
         if not is_overdue(role, task):
             return task
+        if role is Role.EVALUATE and task.name in awaited_evaluators:
+            ends_at = _evaluation_ends_at(context, status)
+            if ends_at is None or context.now < ends_at:
+                return _mark_overdue(task)
+            return _mark_late(context, role, task, was_awaited=True)
         is_awaited = must_wait if role is Role.TRAIN else _is_needed(context, status, role, task)
         if is_awaited and _has_extension(context, clocked, role, task):
             return _mark_overdue(task)
@@ -72,6 +79,8 @@ def enforce(context: Context, rnd: FederatedRound) -> RoundStatus:
     must_wait = status.quorum_at is None or any(
         p.is_open and not is_overdue(Role.TRAIN, p) for p in status.participants
     )
+    overdue = [task for task in status.evaluation if is_overdue(Role.EVALUATE, task)]
+    awaited_evaluators = absence.list_awaited_evaluators(context, clocked, overdue, following)
     return _update_clocks(context, status.map_tasks(in_time))
 
 
@@ -88,6 +97,8 @@ def list_moments(
     yield _due_at(context, rnd, role, task)
     yield _extension_ends_at(context, rnd, role, task)
     yield _stalls_at(context, rnd, task) if role is Role.TRAIN else None
+    if role is Role.EVALUATE and task.is_open and context.spec.site_for(task.name) is not None:
+        yield _evaluation_ends_at(context, rnd.status)
 
 
 def account_for_outage(
@@ -98,7 +109,7 @@ def account_for_outage(
     quorum, job = context.spec.quorum, context.find_site_job(role, rnd.spec.round, task)
     if task.state != "Running":
         return task
-    due, limit = _clock_ends_at(role, task, rnd.status, quorum), _time_limit(role, quorum)
+    due, limit = _clock_ends_at(context, rnd, role, task), _time_limit(role, quorum)
     if due is None or limit is None or context.now < due:
         return task
     is_back = False
@@ -107,7 +118,9 @@ def account_for_outage(
         # What had to wait for the line needs time to finish, but not again and again.
         change = (before.reason, task.reason)
         is_back = change in (("", UPLOADING), (SITE_AWAY, UPLOADING), (SITE_AWAY, ""))
-        is_back &= context.now < job.created_at + limit * MAX_DEADLINES
+        if role is Role.EVALUATE and not task.reason:
+            is_back |= before.reason in absence.DELAYS_START
+        is_back &= context.now < context.find_end(job.created_at, limit * MAX_DEADLINES)
     if _would_retry(role, rnd.status, quorum):
         # The gateway hears from a site before the site reports its upload.
         is_back |= before.reason in (*_MOVING, *_INTERRUPTED) and not task.reason
@@ -123,10 +136,10 @@ def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
 
 
 def _clock_ends_at(
-    role: Role, task: TaskStatus, status: RoundStatus, quorum: Quorum
+    context: Context, rnd: FederatedRound, role: Role, task: TaskStatus
 ) -> datetime | None:
     """When the time of an open task is up, or None if no deadline runs for the task."""
-    limit = _time_limit(role, quorum)
+    status, limit = rnd.status, _time_limit(role, context.spec.quorum)
     if limit is None or not task.is_open:
         return None
     clocks = {
@@ -142,18 +155,39 @@ def _clock_ends_at(
     if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
         # The task trains all rounds, and then evaluates.
         limit = min(limit * (status.global_model.round + 1), _LONGEST)
-    return None if start is None else start + limit
+    if start is None:
+        return None
+    if context.find_site_job(role, rnd.spec.round, task) is None:
+        return context.find_local_end(start, limit)
+    return context.find_end(start, limit)
+
+
+def _evaluation_ends_at(context: Context, status: RoundStatus) -> datetime | None:
+    """Until when an evaluation waits for the absent sites that the next round needs."""
+    limit = _time_limit(Role.EVALUATE, context.spec.quorum)
+    if limit is None or status.evaluating_since is None:
+        return None
+    return context.find_end(status.evaluating_since, limit * MAX_DEADLINES)
+
+
+def _absence_ends_at(context: Context, role: Role, task: TaskStatus) -> datetime | None:
+    """The time that `absence.track` has stored, plus the pauses since then."""
+    limit = _time_limit(role, context.spec.quorum)
+    if limit is None or task.not_before is None:
+        return None
+    patience = limit * MAX_DEADLINES
+    return context.find_end(task.not_before - patience, patience)
 
 
 def _due_at(context: Context, rnd: FederatedRound, role: Role, task: TaskStatus) -> datetime | None:
     """When an open task becomes late, unless it gets an extension."""
-    due = _clock_ends_at(role, task, rnd.status, context.spec.quorum)
+    due = _clock_ends_at(context, rnd, role, task)
     if due is not None and task.state != "Running" and context.spec.site_for(task.name) is None:
         due = _allow_for_turn(context, rnd, role, task, due)
     job = context.find_site_job(role, rnd.spec.round, task)
     if job is not None and task.state == "Invited":
         is_vital = absence.can_fail_training(context.spec, role, rnd.status)
-        due = task.not_before if is_vital else due
+        due = _absence_ends_at(context, role, task) if is_vital else due
     return _postpone(context, rnd, role, task, due)
 
 
@@ -174,14 +208,14 @@ def _allow_for_turn(
     if task.state != "Invited" or task.reason not in ("", *LACKING_ROOM):
         return due
     if context.last_freed_at is not None:
-        due = max(due, context.last_freed_at + limit)
+        due = max(due, context.find_end(context.last_freed_at, limit))
     if context.now < due:
         return due
     # The Job of a late participant is deleted, so only its task shows when it made room.
     for _, other in rnd.status.tasks():
         is_here = context.spec.site_for(other.name) is None
         if other.state == "Late" and other.started_at is not None and is_here:
-            due = max(due, other.started_at + 2 * limit)
+            due = max(due, context.find_end(other.started_at, 2 * limit))
     return due
 
 
@@ -201,7 +235,7 @@ def _extension_ends_at(
     limit = _time_limit(role, context.spec.quorum)
     if limit is None or task.started_at is None or task.reason not in (*_MOVING, *_INTERRUPTED):
         return None
-    ends_at = task.started_at + limit * MAX_DEADLINES
+    ends_at = context.find_end(task.started_at, limit * MAX_DEADLINES)
     return _postpone(context, rnd, role, task, ends_at) if task.state == "Running" else None
 
 
@@ -215,7 +249,8 @@ def _stalls_at(context: Context, rnd: FederatedRound, task: TaskStatus) -> datet
     job = context.find_site_job(Role.TRAIN, rnd.spec.round, task)
     if task.state == "Invited" and job is not None:
         deadlines = MAX_DEADLINES if task.reason in absence.ON_ITS_WAY else 1
-        return outages.postpone(context, job, job.created_at + limit * deadlines, limit)
+        at = context.find_end(job.created_at, limit * deadlines)
+        return outages.postpone(context, job, at, limit)
     return _extension_ends_at(context, rnd, Role.TRAIN, task)
 
 
@@ -299,10 +334,14 @@ def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
     return status if unchanged else status.replace(**update)
 
 
-def _mark_late(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
+def _mark_late(
+    context: Context, role: Role, task: TaskStatus, *, was_awaited: bool = False
+) -> TaskStatus:
     ran, limit = task.state == "Running", context.spec.quorum.deadline
     text = f"not reported within quorum.deadline ({limit})"
-    if task.state == "Invited" and task.not_before is not None:
+    if was_awaited:
+        text = f"not reported within {MAX_DEADLINES} times quorum.deadline ({limit})"
+    elif task.state == "Invited" and task.not_before is not None:
         text = f"absent for {MAX_DEADLINES} times quorum.deadline ({limit})"
     elif not ran:
         text = f"not running within quorum.deadline ({limit}) after the quorum had reported"

@@ -25,7 +25,7 @@ def postpone(context: Context, job: WorkloadStatus, due: datetime, limit: timede
     """When to act on a deadline of `limit` that ends at `due`, for a workload at a site."""
     if job.heard_at is not None and job.heard_at >= due:
         return due
-    at = due + CONFIRMATION_TIMEOUT if _is_running(job) else due
+    at = context.find_end(due, CONFIRMATION_TIMEOUT) if _is_running(job) else due
     since = context.watching_since
     if since is None or job.created_at >= since or due >= since + RECONNECT_TIMEOUT:
         return at

@@ -21,12 +21,13 @@ from fedoperator.rounds.observed import (
     PULLING_IMAGE,
     QUEUED,
     SITE_AWAY,
+    UPLOAD_OVERDUE,
     VOLUME_CONFLICT,
     AttemptKey,
     Problem,
 )
 from fedoperator.rounds.output import output_check
-from fedoperator.rounds.participants import absence, deadline, quorum
+from fedoperator.rounds.participants import absence, quorum
 from fedoperator.rounds.participants.quorum import QuorumState
 from fedoperator.rounds.privacy import abandonment, readiness, secagg
 from fedoperator.rounds.scores import evaluation
@@ -149,7 +150,7 @@ def _check_output(context: Context, rounds: Rounds) -> Problem | None:
 def _check_delays(context: Context, rounds: Rounds) -> _Delay | None:
     current = rounds[max(rounds)].status
     for _, task in current.tasks():
-        if task.reason == deadline.UPLOAD_OVERDUE:
+        if task.reason == UPLOAD_OVERDUE:
             return _Delay(reason=task.reason, message=describe_task(task))
     if (waiting := queueing.find_waiting(rounds.values())) is not None:
         return _Delay(reason=QUEUED, message=describe_task(waiting))

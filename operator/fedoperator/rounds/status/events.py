@@ -13,7 +13,8 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.rounds.jobs import queueing
 from fedoperator.rounds.model import initial_model
-from fedoperator.rounds.participants import absence, deadline, quarantine
+from fedoperator.rounds.observed import UPLOAD_OVERDUE
+from fedoperator.rounds.participants import absence, quarantine
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation, scoring, target, totals
@@ -189,7 +190,7 @@ def _round_events(
         if privacy_budget.is_spent(p) and not privacy_budget.is_spent(old):
             text = f"round {number} gets no update from {p.name}: {p.message}"
             yield Event(reason=p.reason, message=text)
-        if p.reason == deadline.UPLOAD_OVERDUE != old.reason:
+        if p.reason == UPLOAD_OVERDUE != old.reason:
             text = f"round {number}, participant {p.name}: {p.message}"
             yield Event(reason=p.reason, message=text, warning=True)
         if p.state not in _WARNING_STATES:
