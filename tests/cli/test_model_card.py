@@ -10,6 +10,7 @@ import yaml
 
 from fedoperator.cli import main
 from fedoperator.rounds.model import card_facts
+from fedtrain import export
 from fedtrain.cards import model_card
 from fedtrain.contract import TrainingFacts
 from tests.support import reports
@@ -63,6 +64,38 @@ def test_an_export_has_a_card_that_names_no_folder(a_training, tmp_path, loaded,
     (tmp_path / "README.md").write_text("mine")
     model_card.write_card(folder, tmp_path, None, None)
     assert (tmp_path / "README.md").read_text() == "mine"
+
+
+@pytest.mark.parametrize("is_adapter", [False, True])
+def test_an_export_refuses_the_remains_of_another(a_training, tmp_path, is_adapter):
+    files = {"adapter_config.json": "{}"} if is_adapter else {}
+    folder = a_training().begin({"w": np.ones(3, np.float32)}, files=files)
+    own = json.loads((folder / "manifest.json").read_text())
+
+    def a_card(manifest, is_adapter=is_adapter, **kind):
+        card = model_card.render_card(manifest, None, (None, None), is_adapter=is_adapter, **kind)
+        return {"README.md": card}
+
+    def a_folder(name, texts):
+        (out := tmp_path / name).mkdir()
+        for file, text in texts.items():
+            (out / file).write_text(text)
+        return out
+
+    whole = {"model.safetensors": "", "fedtrain-history.json": ""}
+    refused = {
+        "another round": a_card(MANIFEST),
+        "fine-tuned": a_card(MANIFEST, is_fine_tuned=True),
+        "another form": a_card(own, not is_adapter),
+        "no card": whole if is_adapter else {"adapter_config.json": "{}"},
+    }
+    for name, texts in refused.items():
+        out = a_folder(name, texts)
+        with pytest.raises(ValueError, match=next(iter(texts))):
+            export.export(folder, out)
+        assert {file.name: file.read_text() for file in out.iterdir()} == texts
+    assert export.export(folder, a_folder("same", a_card(own))).exists()
+    assert export.export(folder, a_folder("own", {"README.md": "mine"})).exists()
 
 
 def test_the_card_of_a_whole_model_names_the_base_model_that_was_fetched(a_training, tmp_path):

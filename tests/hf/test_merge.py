@@ -232,6 +232,10 @@ def test_a_merge_needs_the_base_model_of_the_training(a_training, tmp_path, moun
     assert not (tmp_path / "out").exists()
     with pytest.raises(ValueError, match="exists already"):
         merge(folder, mount, mount)
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out" / "adapter_config.json").write_text("{}")
+    with pytest.raises(ValueError, match="adapter_config"):
+        merge(folder, tmp_path / "out", mount)
 
 
 def test_a_merge_is_refused_if_the_script_changed_the_base_model(a_training, tmp_path, mount):

@@ -17,6 +17,7 @@ from typing import Any
 
 import numpy as np
 
+from fedtrain.cards import earlier_export
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
 from fedtrain.files import (
     adapter_config,
@@ -63,12 +64,13 @@ def export(
 
     Raises:
         ValueError: `folder` holds no global model, or one with another digest than its manifest's,
-            or `base` is a name, but the model is not an adapter.
+            or `base` is a name, but the model is not an adapter, or `out` has another export.
         OSError: A file cannot be read or written.
     """
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
     texts = model_config.read(folder, manifest.files)
     is_adapter, narrow = CONFIG_FILE in texts, dtype == "bf16"
+    earlier_export.check_folder(out, manifest.digest, is_adapter=is_adapter)
     needs_base = HEAD_CONFIG_FILE in texts and not head_only
     if needs_base and narrow:
         raise ValueError("a frozen base model is exported as it is; remove --dtype")

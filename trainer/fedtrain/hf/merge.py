@@ -30,6 +30,7 @@ from peft.utils.integrations import dequantize_module_weight
 from transformers.utils.hub import cached_files
 
 from fedtrain import compat, export
+from fedtrain.cards import earlier_export
 from fedtrain.contract import BASE_FILES, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, base_digest
 from fedtrain.distributed.collective import SingleRank
 from fedtrain.errors import ContractError
@@ -71,6 +72,7 @@ def merge(folder: Path, out: Path, dtype: str = "fp32", base: str | None = None)
     manifest = Manifest.from_json(read_text(folder / MANIFEST_FILE))
     if manifest.files.keys().isdisjoint({CONFIG_FILE, "config.json"}):
         raise ValueError(f"--merge needs a model with an {CONFIG_FILE} or a config.json")
+    earlier_export.check_folder(out, manifest.digest, is_adapter=False)
     # save_pretrained would delete another model's shards, and an adapter would be loaded on top.
     if (taken := next(out.glob("*.safetensors"), None)) is not None:
         raise ValueError(f"{taken} exists already; remove it, or use another OUT")
