@@ -2021,8 +2021,8 @@ spec:
                       minimum: 1
                       title: rank
                       type: integer
-                      description: Rank of the participant's adapter, to which the global adapter
-                        is reduced for it. It cannot exceed adapters.rank, which is the default.
+                      description: Rank that the participant trains, to which the global adapter is
+                        reduced for it. It cannot exceed adapters.rank, which is the default.
                   required:
                   - name
                   type: object

@@ -103,3 +103,12 @@ def test_a_participant_with_another_base_model_fails_with_the_reason(adapters: A
     assert found["a"]["state"] == "Accepted"
     assert (found["c"]["state"], found["c"]["reason"]) == ("Failed", "BaseModelMismatch")
     assert found["c"]["attempt"] == 1, "a retry would not help"
+
+
+def test_a_participant_with_a_lower_rank_evaluates_the_whole_adapter(adapters: Any) -> None:
+    adapters.change(
+        pods="PerRound", rounds=1, quorum={"minimum": 1}, participants=[C], evaluation={"by": "c"}
+    )
+    result = adapters.run(*claims(adapters))
+    assert result.returncode == 0, result.stderr
+    assert adapters.status["metrics"] == {"rank": 4}

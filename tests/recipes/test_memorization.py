@@ -179,3 +179,14 @@ def test_a_participant_that_holds_back_a_figure_is_not_in_the_totals():
         "unfit": 0,
         "auc": 0.75,
     }
+
+
+@pytest.mark.thorough
+def test_a_check_of_a_truncated_adapter_says_so(site, capfd):
+    site.begin("--lora", CHECK)
+    for number, rank in ((1, 2), (2, 8)):
+        adapters = {"aggregation": "Product", "rank": rank}
+        site.run(site.exchange.evaluate(round=number, adapters=adapters))
+        (file,) = site.federation.scratch.rglob(PASSAGES_FILE.format(number))
+        assert ("adapterRank" in file.read_text()) == (rank < 8)
+        assert ("adapterRank" in "".join(capfd.readouterr())) == (rank < 8)

@@ -1,7 +1,13 @@
 """Tests the settings of LoRA adapters in the tasks of pods, and the mounts of the base model."""
 
+import pytest
+
+from fedoperator.api import score_warnings
+from fedoperator.api.round import FederatedRound, RoundSpec
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import jobs
+from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
@@ -48,6 +54,27 @@ def test_who_initialises_makes_the_global_adapter_and_each_trains_one_of_its_own
     assert ranks == {"north": 2, "south": 8, "west": 8}
     (aggregation,) = made(cluster, Role.AGGREGATE).values()
     assert aggregation.task.adapters == {"aggregation": "Product", "ranks": {"north": 2}}
+
+
+@pytest.mark.parametrize(
+    ("north", "fields", "rank"),
+    [
+        ({}, {}, 8),
+        ({"site": "north"}, {"pods": "Resident"}, 8),
+        ({"adapterRank": 8}, {"pods": "Resident"}, 8),
+        ({}, {"pods": "Resident"}, 2),
+        ({"site": "north"}, {"exchange": {"size": "1Gi", "exclude": ["v.*"]}}, 2),
+    ],
+)
+def test_an_evaluation_has_the_global_rank_or_a_warning(north, fields, rank):
+    adapters = {"aggregation": "Product", "rank": 8}
+    members = [PARTICIPANTS[0] | north]
+    training = a_cluster(members, adapters=adapters, evaluation={}, **fields).training
+    about = RoundSpec(training=training.name, round=1, generation=1, invited=["north"])
+    rnd, status = FederatedRound(name="", spec=about), TaskStatus(name="north", attempt=1)
+    assert build_workload(training, rnd, Role.EVALUATE, status).task.adapters["rank"] == rank
+    warnings = score_warnings.find_warnings(training.spec)
+    assert any("adapterRank" in text for text in warnings) == (rank < 8)
 
 
 def test_without_adapters_no_task_has_adapter_settings():

@@ -30,6 +30,19 @@ for rnd in rounds(model, evaluate=lambda m: {"mean": float(m["w"].mean())}):
     rnd.submit(samples=10)
 """
 
+LORA = """
+import numpy as np
+
+from fedtrain import adapter_rank, rounds
+
+rank = adapter_rank(1)
+a, b = np.eye(rank, 6, dtype=np.float32), np.zeros((5, rank), np.float32)
+model = {"q.lora_A.weight": a, "q.lora_B.weight": b}
+for rnd in rounds(model, evaluate=lambda _: {"rank": rank}):
+    model["q.lora_B.weight"] += 1
+    rnd.submit(samples=10)
+"""
+
 DDP = """
 import torch
 from torch.nn.parallel import DistributedDataParallel
@@ -76,7 +89,13 @@ for rnd in rounds(model):
 
 
 def train(
-    folder: Path, script: str, spec: dict[str, Any], identities: Path | None, *, resident: bool
+    folder: Path,
+    script: str,
+    spec: dict[str, Any],
+    identities: Path | None,
+    *,
+    resident: bool,
+    starts: int = 1,
 ) -> list[str]:
     """Run a training whose participants are at sites, and return the digest of each round."""
     folder.mkdir()
@@ -108,7 +127,7 @@ def train(
     for name in names:
         logs = [path.name for path in (folder / name / "logs").glob("*-train-*")]
         logs = [log for log in logs if not log.endswith(f"-{PROBE_ATTEMPT}.log")]
-        assert len(logs) == (1 if resident else spec["rounds"]), logs
+        assert len(logs) == (starts if resident else spec["rounds"]), logs
     for name in spec.get("privacy", {}).get("keyHolders", ()):
         logs = [path.name for path in (folder / name / "logs").glob("*-open-*")]
         assert len(logs) == (1 if resident else spec["rounds"]), logs
@@ -136,6 +155,22 @@ def compare(
 def test_with_error_feedback_and_evaluations(tmp_path: Path) -> None:
     compression = {"codec": "TopK", "fraction": 0.1}
     compare(tmp_path, NUMPY, compression=compression, evaluation={"by": "a"}, keep={"last": 2})
+
+
+@for_release
+def test_a_script_with_a_lower_rank_restarts_to_evaluate_the_whole_adapter(tmp_path: Path) -> None:
+    spec = {
+        "rounds": 2,
+        "pods": "Resident",
+        "trainer": {"image": "none", "command": ["python", "train.py"]},
+        "quorum": {"minimum": 1, "deadline": "1h"},
+        "adapters": {"aggregation": "Product", "rank": 4},
+        "evaluation": {},
+        "participants": [{"name": "a", "site": "a", "adapterRank": 2}],
+    }
+    train(tmp_path / "run", LORA, spec, None, resident=True, starts=2)
+    status = yaml.safe_load((tmp_path / "run/out/status.yaml").read_text())
+    assert (status["evaluatedRound"], status["metrics"]) == (2, {"rank": 4})
 
 
 @for_release

@@ -86,7 +86,7 @@ class Participant(Model):
     """The participant's own copy of model.base. By default, it mounts the claim named there."""
 
     adapter_rank: Rank | None = None
-    """Rank of the participant's adapter, to which the global adapter is reduced for it. It cannot
+    """Rank that the participant trains, to which the global adapter is reduced for it. It cannot
     exceed adapters.rank, which is the default."""
 
     @property

@@ -1,8 +1,11 @@
-"""Warns about settings for the scores of generated text that are valid, but cannot take effect."""
+"""Warns about settings for scores that are valid, but cannot take effect or would mislead."""
 
+import math
 from collections.abc import Iterator
 
+from fedoperator.api import truncation
 from fedoperator.api.training import TrainingSpec
+from fedoperator.common.formatting import join_first, pluralize
 from fedtrain.contract import ROUGE_METRICS, TEXT_METRICS, TOOL_CALL_METRIC
 
 REASON = "ScoreSettings"
@@ -12,6 +15,54 @@ _HIGHEST = {"chrf": 100, "accuracy": 1, TOOL_CALL_METRIC: 1, **dict.fromkeys(ROU
 
 
 def find_warnings(spec: TrainingSpec) -> Iterator[str]:
+    yield from _warn_of_text_metrics(spec)
+    yield from _warn_of_few_evaluations(spec)
+    yield from _warn_of_truncation(spec)
+    if spec.delivers_best and spec.exchange.has_local_layers:
+        field = "exclude" if spec.exchange.exclude else "include"
+        yield (
+            f"spec.result is Best, but spec.exchange.{field} leaves layers with the participants, "
+            "who keep only their latest ones. An earlier round's model then lacks the layers that "
+            "it was scored with; use Last, or save them in your script in every round"
+        )
+
+
+def _warn_of_few_evaluations(spec: TrainingSpec) -> Iterator[str]:
+    if spec.evaluation is None or spec.rounds < 2:
+        return
+    every, patience = spec.evaluation.every, spec.stop.patience if spec.stop else None
+    count = math.ceil(spec.rounds / every)
+    cause = (
+        f"with spec.evaluation.every: {every}, {spec.rounds} rounds have only "
+        f"{pluralize(count, 'evaluation')}"
+    )
+    if count == 1 and spec.kept_best:
+        field = "spec.result: Best" if spec.delivers_best else "spec.keep.best"
+        yield f"{cause}, so {field} can only choose the last model; evaluate more often"
+    if count == 1 and spec.stop is not None:
+        yield f"{cause}, so spec.stop cannot end the training early; evaluate more often"
+    # The first evaluation uses no patience, and the last one ends the training anyway.
+    elif patience is not None and count < patience + 2:
+        remedy = "evaluate more often" if every > 1 else "raise spec.rounds"
+        yield (
+            f"{cause}, but spec.stop.patience: {patience} needs {patience + 2} to end the training "
+            f"early; {remedy}"
+        )
+
+
+def _warn_of_truncation(spec: TrainingSpec) -> Iterator[str]:
+    if names := truncation.list_truncated(spec):
+        figures = "scores and the check of memorization" if spec.memorization else "scores"
+        cause, remedy = "pods: Resident", "set pods: PerRound"
+        if spec.exchange.has_local_layers:
+            cause, remedy = "local layers", "exchange all layers"
+        yield (
+            f"{join_first(names, 3)}: with {cause}, the {figures} cover a model that is truncated "
+            f"to adapterRank, not the one that is delivered; remove adapterRank, or {remedy}"
+        )
+
+
+def _warn_of_text_metrics(spec: TrainingSpec) -> Iterator[str]:
     recipe, stop = spec.recipe, spec.stop
     if recipe is None or not recipe.info.generates:
         return

@@ -76,7 +76,8 @@ def has_base_layers(schema: Schema) -> bool:
 def adapter_rank(default: int) -> int:
     """Return the LoRA rank that the federation sets for this participant's adapter.
 
-    Call it before `rounds`, as in `LoraConfig(r=adapter_rank(8), ...)`.
+    Call it before `rounds`, as in `LoraConfig(r=adapter_rank(8), ...)`. A process that only
+    evaluates may get the global rank instead of the participant's `adapterRank`.
 
     Args:
         default: The rank to use outside a federation, or if the training sets none.

@@ -234,6 +234,13 @@ class Store:
         with self.open_model(hashed=False) as base:
             return has_base_layers(base.schema)
 
+    def is_truncated(self) -> bool:
+        """Whether the task loads only a part of the global adapter. Raises TryAgain."""
+        if not self.averages_products:
+            return False
+        with self.open_model(hashed=False) as base:
+            return base.is_truncated
+
     def round_state(self) -> RoundState:
         """The files that this participant saved with its last accepted update.
 

@@ -60,6 +60,10 @@ class GlobalModel:
     def __exit__(self, *_: object) -> None:
         self._file.close()
 
+    @property
+    def is_truncated(self) -> bool:
+        return any(spec.shape != self._shapes[spec.name] for spec in self._full_schema.tensors)
+
     def tiles(self, name: str) -> Tiles:
         """The values of tensor `name` in tiles, which the caller may read only once.
 

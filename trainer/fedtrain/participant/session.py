@@ -55,6 +55,12 @@ if TYPE_CHECKING:
 Evaluate = Callable[[Any], Mapping[str, Any]]
 evaluated_task: ContextVar[ParticipantTask | None] = ContextVar("evaluated_task", default=None)
 """The task that has called `evaluate` last, for a recipe."""
+evaluates_truncated: ContextVar[bool] = ContextVar("evaluates_truncated", default=False)
+"""Whether the last evaluation has loaded only a part of the global adapter."""
+TRUNCATED_NOTE = (
+    "this evaluation covers a model that is truncated to the participant's adapterRank. The whole "
+    "model, which the training delivers, scores differently and may repeat many more records."
+)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -320,6 +326,9 @@ class Session:
         With a privacy budget, the receipt has no numbers, and is the same after an error.
         """
         task, started = self.store.task, time.monotonic()
+        evaluates_truncated.set(self.ranks.on_all_ranks(self.store.is_truncated))
+        if evaluates_truncated.get():
+            self.ranks.log(f"warning: {TRUNCATED_NOTE}")
         if task.budget is None:
             submission = self._measure(evaluate)
             submission = replace(submission, seconds=time.monotonic() - started)

@@ -4,7 +4,7 @@ import posixpath
 from dataclasses import replace
 from typing import TypedDict
 
-from fedoperator.api import accelerators, fast_network
+from fedoperator.api import accelerators, fast_network, truncation
 from fedoperator.api.base import parse_duration
 from fedoperator.api.round import FederatedRound, RoundSpec
 from fedoperator.api.task_status import OpeningStatus, ScoringStatus, TaskStatus
@@ -226,8 +226,8 @@ def _participant_task(
     codec = spec.upload_codec if trains else None
     adapters = None
     if spec.adapters is not None:
-        # The initial adapter has the global adapter's rank, whichever participant makes it.
-        own = None if role is Role.INIT else _adapter_rank(spec, status.name)
+        is_whole = _uses_whole_adapter(spec, role, status.name)
+        own = None if is_whole else _adapter_rank(spec, status.name)
         adapters = spec.adapters.to_task(own)
     base = training.status.base or spec.model.base
     has_budget = task_budget(spec, role, status.name) is not None
@@ -270,6 +270,12 @@ def shared_noise_settings(spec: TrainingSpec) -> contract.SharedNoiseSettings | 
     if spec.is_rehearsal:
         return {"rate": spec.sample_rate, "rehearsal": True}
     return {"rate": spec.sample_rate} if spec.shares_noise else None
+
+
+def _uses_whole_adapter(spec: TrainingSpec, role: Role, name: str) -> bool:
+    if role is Role.EVALUATE:
+        return not truncation.scores_truncated(spec, name)
+    return role is Role.INIT
 
 
 def _adapter_rank(spec: TrainingSpec, name: str) -> int | None:

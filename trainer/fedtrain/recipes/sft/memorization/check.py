@@ -9,6 +9,7 @@ those of them that have been trained on by then. The sample and the base model's
 import json
 import math
 import os
+import textwrap
 import zipfile
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, fields
@@ -34,7 +35,7 @@ from fedtrain.files.publication import make_folder
 from fedtrain.log import log
 from fedtrain.participant import sample_answers
 from fedtrain.participant.round import Round, get_task
-from fedtrain.participant.session import evaluated_task
+from fedtrain.participant.session import TRUNCATED_NOTE, evaluated_task, evaluates_truncated
 from fedtrain.recipes.data import IGNORED, Split
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.sft.memorization import sample, shared_text, statistics
@@ -228,7 +229,10 @@ class MemorizationCheck:
             self._records.warn("the repeated passages end with this pod; give it a scratch volume")
         name = SAMPLE_FILE.format(task.round)
         sample_answers.save_lines(task, name, [source.to_json()], "counts of the records")
-        lines = [title, "", *describe_result(found, source.records, left_out), *passages]
+        lines = [title, ""]
+        if evaluates_truncated.get():
+            lines += [*textwrap.wrap(f"Warning: {TRUNCATED_NOTE}", 100), ""]
+        lines += [*describe_result(found, source.records, left_out), *passages]
         sample_answers.save_lines(
             task, PASSAGES_FILE.format(task.round), lines, "repeated passages"
         )
