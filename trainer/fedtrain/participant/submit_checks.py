@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import METRIC_NAME, METRICS_LIMIT, Counts
+from fedtrain.contract import METRIC_NAME, METRICS_LIMIT, TEXT_METRICS, Counts, TextCounts
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
 from fedtrain.participant.exchange_store import Submission
@@ -94,6 +94,10 @@ def parse_evaluation(metrics: Any, *, private: bool = False) -> tuple[dict[str, 
 def list_not_finite(metrics: Mapping[Any, Any]) -> list[str]:
     """The valid names of the metrics that are NaN or infinite, which `clean_metrics` leaves out."""
     numbers = {name: _to_float(value) for name, value in metrics.items() if _is_valid_name(name)}
+    counts = find_counts(metrics)
+    if isinstance(counts, TextCounts) and counts.records and counts.tokens:
+        scores = counts.compute_scores()  # which omits those that are not finite
+        numbers |= {name: scores.get(name, math.nan) for name in TEXT_METRICS}
     return [name for name, one in numbers.items() if one is not None and not math.isfinite(one)]
 
 
