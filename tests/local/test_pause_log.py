@@ -43,3 +43,8 @@ def test_deadlines_start_over_without_a_log(tmp_path, is_damaged):
 def test_a_clock_that_was_ahead_does_not_turn_deadlines_off(tmp_path):
     log = run(tmp_path, 0, 1, 9000, 2, 3)
     assert pauses.find_end(at(3), timedelta(seconds=60), log.pauses) == at(63)
+
+
+def test_time_passes_for_a_run_whose_every_reconciliation_is_slow(tmp_path):
+    log = run(tmp_path, *range(0, 401, 4))
+    assert pauses.measure(at(0), at(400), log.pauses) == timedelta(seconds=300)

@@ -48,7 +48,10 @@ class PauseLog:
     def note_alive(self, now: datetime) -> None:
         now = truncate_time(now)
         if now - self._alive_at > LONGEST_GAP:
-            self.pauses += (Pause(start=self._alive_at, end=now),)
+            # Gaps in a row come from a slow machine, whose deadlines must still pass.
+            is_slow = bool(self.pauses) and self.pauses[-1].end == self._alive_at
+            start = self._alive_at + LONGEST_GAP if is_slow else self._alive_at
+            self.pauses += (Pause(start=start, end=now),)
         elif now < self._alive_at:  # the clock was set back, and no pause may lie ahead
             begun = [pause for pause in self.pauses if pause.start < now]
             self.pauses = tuple(Pause(start=one.start, end=min(one.end, now)) for one in begun)
