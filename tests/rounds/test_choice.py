@@ -22,7 +22,15 @@ from tests.support.rounds.simulator import SimulatedCluster, a_training
 NAN, FAILS, WITHHELD = math.nan, None, "withheld"
 BEST = {"result": "Best", "keep": {"metric": "accuracy"}}
 SINCE_0_8 = {
-    *("values", "notFinite", "uncomparedRound", "leader", "rankedRounds", "betterRound"),
+    *(
+        "values",
+        "notFinite",
+        "uncomparedRound",
+        "leader",
+        "rankedRounds",
+        "betterRound",
+        "displaced",
+    ),
     *("coverage", "absentUntil", "resultScore", "resultRecords", "unconfirmedTarget"),
 }
 
@@ -123,6 +131,29 @@ def test_a_missing_evaluator_may_prevent_a_target_and_is_then_named(of, earlier,
     assert status.round == (3 if stops else 4)
     assert ("south" in (status.unconfirmed_target or "")) != stops
     assert ("TargetUnconfirmed" in list_reasons(cluster)) != stops
+
+
+def test_an_evaluator_that_joins_during_an_evaluation_prevents_the_target():
+    cluster = scoring(*[(1, 1, 0.5)] * 2, stop={"metric": "accuracy", "target": 1, "of": "Worst"})
+    everybody = cluster.training.spec.to_dict()["participants"]
+    cluster.edit_spec(participants=everybody[:2]).in_round(1).succeed_all().succeed_all()
+    assert cluster.active_tasks(Role.EVALUATE)
+    assert cluster.edit_spec(participants=everybody).run_to_end().training.status.round == 2
+
+
+@pytest.mark.parametrize(
+    ("later", "doubt"),
+    [([(0.92, 0.1)], 1), ([(0.92, 0.9)], None), ([(0.92, 0.1), (0.92, 0.9)], None)],
+)
+def test_a_result_says_if_an_absence_let_it_pass_a_round_with_a_better_total(later, doubt):
+    result = find_result(scoring((0.9, 0.9), (0.91, FAILS), *later, **BEST).run_to_end().training)
+    assert (result.round, result.uncompared_round) == (2 + len(later), doubt)
+
+
+def test_an_older_status_gets_the_values_of_a_best_round_that_is_still_at_hand():
+    stop = {"metric": "accuracy", "patience": 1}
+    cluster = scoring((0.9, FAILS), (0.91, 0.5), (0.92, 0.6), stop=stop, result="Best")
+    assert find_result(downgrade(cluster.in_round(2)).run_to_end().training).round == 3
 
 
 def test_a_better_round_has_the_scores_of_the_common_evaluators():

@@ -8537,8 +8537,25 @@ spec:
                     x-kubernetes-list-type: atomic
                   uncomparedRound:
                     type: integer
-                    description: An earlier best round that lost only because none of its evaluators
-                      scored the next.
+                    description: An earlier best round that may be better, but lost while evaluators
+                      were missing.
+                  displaced:
+                    description: The last best round that lost to one with fewer evaluators.
+                    properties:
+                      round:
+                        description: Number of that round.
+                        type: integer
+                      value:
+                        description: Its value of the metric.
+                        type: number
+                      evaluators:
+                        description: Number of its evaluators.
+                        type: integer
+                    required:
+                    - round
+                    - value
+                    - evaluators
+                    type: object
                   model:
                     description: Path and digest of the model. keep.best sets how many best models
                       stay on the volume.
@@ -8632,8 +8649,25 @@ spec:
                       x-kubernetes-list-type: atomic
                     uncomparedRound:
                       type: integer
-                      description: An earlier best round that lost only because none of its evaluators
-                        scored the next.
+                      description: An earlier best round that may be better, but lost while evaluators
+                        were missing.
+                    displaced:
+                      description: The last best round that lost to one with fewer evaluators.
+                      properties:
+                        round:
+                          description: Number of that round.
+                          type: integer
+                        value:
+                          description: Its value of the metric.
+                          type: number
+                        evaluators:
+                          description: Number of its evaluators.
+                          type: integer
+                      required:
+                      - round
+                      - value
+                      - evaluators
+                      type: object
                     model:
                       description: Path and digest of the model. keep.best sets how many best models
                         stay on the volume.
@@ -8724,8 +8758,25 @@ spec:
                     x-kubernetes-list-type: atomic
                   uncomparedRound:
                     type: integer
-                    description: An earlier best round that lost only because none of its evaluators
-                      scored the next.
+                    description: An earlier best round that may be better, but lost while evaluators
+                      were missing.
+                  displaced:
+                    description: The last best round that lost to one with fewer evaluators.
+                    properties:
+                      round:
+                        description: Number of that round.
+                        type: integer
+                      value:
+                        description: Its value of the metric.
+                        type: number
+                      evaluators:
+                        description: Number of its evaluators.
+                        type: integer
+                    required:
+                    - round
+                    - value
+                    - evaluators
+                    type: object
                 required:
                 - round
                 - value

@@ -18,6 +18,19 @@ NOT_FINITE = "NotFinite"
 ByName = Field(max_length=MAX_NAMES, json_schema_extra=ATOMIC)
 
 
+class DisplacedRound(StatusModel):
+    """The last best round that lost to one with fewer evaluators."""
+
+    round: int
+    """Number of that round."""
+
+    value: float
+    """Its value of the metric."""
+
+    evaluators: int
+    """Number of its evaluators."""
+
+
 class RoundScore(StatusModel):
     """The score of a global model by one metric."""
 
@@ -47,7 +60,9 @@ class RoundScore(StatusModel):
     """The evaluators whose value was NaN or infinite."""
 
     uncompared_round: int | None = None
-    """An earlier best round that lost only because none of its evaluators scored the next."""
+    """An earlier best round that may be better, but lost while evaluators were missing."""
+
+    displaced: DisplacedRound | None = None
 
 
 class BetterRound(StatusModel):

@@ -19,5 +19,5 @@ def list_caveats(scores: ModelScores) -> list[str]:
         doubt = ", which may be chance" if fall.may_be_chance else ""
         found.append(f"worse than the initial model ({values}{doubt})")
     if scores.uncompared_round is not None:
-        found.append(f"not compared with round {scores.uncompared_round} (no evaluator in common)")
+        found.append(f"not compared with round {scores.uncompared_round} (the evaluators changed)")
     return found

@@ -51,7 +51,7 @@ def compare(newer: RoundScore, older: RoundScore, weights: Mapping[str, float]) 
     new_value = _combine(newer, {name: new[name] for name in common}, weights)
     old_value = _combine(newer, {name: old[name] for name in common}, weights)
     return Comparison(
-        newer_wins=_is_better(newer, new_value, old_value),
+        newer_wins=is_better(newer, new_value, old_value),
         basis="CommonEvaluators",
         newer=new_value,
         older=old_value,
@@ -64,11 +64,11 @@ def _compare_totals(newer: RoundScore, older: RoundScore) -> Comparison:
     # displaces one that has them.
     if newer.from_counts != older.from_counts:
         return Comparison(newer_wins=newer.from_counts, basis="Counts")
-    wins = _is_better(newer, newer.value, older.value)
+    wins = is_better(newer, newer.value, older.value)
     return Comparison(newer_wins=wins, basis="Totals", newer=newer.value, older=older.value)
 
 
-def _is_better(score: RoundScore, value: float, other: float) -> bool:
+def is_better(score: RoundScore, value: float, other: float) -> bool:
     return value > other if score.mode == "Max" else value < other
 
 

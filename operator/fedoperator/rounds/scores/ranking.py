@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from fedoperator.api.evaluation import Stop
 from fedoperator.api.round import FederatedRound, Rounds
-from fedoperator.api.score_status import MAX_NAMES, BetterRound, RoundScore
+from fedoperator.api.score_status import MAX_NAMES, BetterRound, DisplacedRound, RoundScore
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.scores import evaluation, scoring
@@ -120,11 +120,16 @@ def rank_kept(training: Training, rounds: Rounds) -> list[BestModel]:
     if criterion is None or not count:
         return []
     kept = [one for one in training.status.kept if _is_comparable(criterion, one)]
-    ranked = training.status.ranked_rounds or [] if kept else []
+    ranked = training.status.ranked_rounds or []
+    if not kept:  # an edit may have changed the criterion, so rank all rounds at hand
+        ranked = []
     for candidate in _list_candidates(training, criterion, rounds):
-        if candidate.score is None or any(one.round == candidate.round for one in kept):
+        if candidate.score is None:
             continue
-        if candidate.round in ranked:
+        if any(one.round == candidate.round for one in kept):
+            if training.status.ranked_rounds is None:  # add the values, which 0.7.0 did not store
+                kept = [candidate.score if one.round == candidate.round else one for one in kept]
+        elif candidate.round in ranked:
             kept.append(candidate.score)  # it has lost, but keep.best may have been raised since
         else:
             kept = _insert(kept, candidate.score, candidate.weights)
@@ -157,7 +162,9 @@ def _defend(
             losses += uses_patience
         elif best is None:
             best, losses = candidate.score, 0
-        elif candidate.round != best.round:
+        elif candidate.round == best.round:
+            best = candidate.score  # version 0.7.0 has ranked it, without the evaluators' values
+        else:
             wins, basis = _challenge(candidate.score, best, candidate.weights)
             if wins:
                 best, losses = _succeed(candidate.score, best, basis), 0
@@ -189,9 +196,24 @@ def _challenge(
 
 
 def _succeed(score: BestModel, former: RoundScore, basis: two_rounds.Basis) -> BestModel:
-    """The new best model, which inherits the doubt about a round that never lost on scores."""
-    uncompared = former.round if basis == "NobodyInCommon" else former.uncompared_round
-    return score.replace(uncompared_round=uncompared)
+    """The new best model, with any doubt about an earlier one, which may already be deleted.
+
+    A round that south missed can displace a complete one, and then lose to a third that is far
+    worse at south. Only the totals of the first and the third show that.
+    """
+    count, displaced = len(score.values or ()), former.displaced
+    uncompared = former.uncompared_round
+    if displaced is not None and displaced.evaluators == count:
+        if two_rounds.is_better(score, displaced.value, score.value):
+            uncompared = displaced.round
+        elif uncompared == displaced.round:
+            uncompared = None
+    former_count = len(former.values or ())
+    if former_count > count and (displaced is None or former_count >= displaced.evaluators):
+        displaced = DisplacedRound(round=former.round, value=former.value, evaluators=former_count)
+    if basis == "NobodyInCommon":
+        uncompared = former.round
+    return score.replace(uncompared_round=uncompared, displaced=displaced)
 
 
 def _insert(

@@ -44,12 +44,9 @@ def _find_objections(spec: TrainingSpec, rnd: FederatedRound) -> dict[str, str] 
     value = None if stop is None else direction.find_value(stop, status.metrics, status.spread)
     if stop is None or value is None or not is_reached(stop, value):
         return None
-    evaluators = set(spec.evaluator_names)
-    missing = {}
-    for task in status.evaluation:
-        reason = coverage.explain_gap(task, stop.metric)
-        if reason and task.name in evaluators:
-            missing[task.name] = reason
+    gaps = {task.name: coverage.explain_gap(task, stop.metric) for task in status.evaluation}
+    reasons = {name: gaps.get(name, coverage.NOT_ASKED) for name in spec.evaluator_names}
+    missing = {name: reason for name, reason in reasons.items() if reason}
     if stop.of == "Best" or not missing:
         return {}
     if stop.of == "Worst":
@@ -63,7 +60,7 @@ def _find_objections(spec: TrainingSpec, rnd: FederatedRound) -> dict[str, str] 
     if unknown:
         return unknown
     # The total stands for all who are present, because it may come from counts.
-    present = [task for task in status.evaluation if not coverage.explain_gap(task, stop.metric)]
+    present = [task for task in status.evaluation if not gaps[task.name]]
     values = {task.name: value for task in present}
     samples = {task.name: task.samples for task in present}
     for name in missing:
