@@ -37,6 +37,8 @@ def test_the_best_model_is_delivered_after_a_kill_of_the_operator(clean_namespac
     assert (best["metrics"], status["metrics"]) == ({"accuracy": 0.9}, {"accuracy": 0.5})
     assert status["globalModel"]["round"] == peak.ROUNDS
     assert "the model of round 2" in status["message"]
+    assert status["kept"][0]["values"] == {"north": 0.9}
+    assert "accuracy=0.9 (round 2)" in stack.kubectl("get", "fedt", "peak", "-n", NAMESPACE)
 
     again = {"rounds": 0, "model": {"from": "peak"}}
     stack.apply(e2e.a_federation("after-peak", image, **usual, **again))
