@@ -105,10 +105,15 @@ def test_a_participant_with_another_base_model_fails_with_the_reason(adapters: A
     assert found["c"]["attempt"] == 1, "a retry would not help"
 
 
-def test_a_participant_with_a_lower_rank_evaluates_the_whole_adapter(adapters: Any) -> None:
+def test_a_script_with_a_fixed_lower_rank_evaluates_with_a_caveat(adapters: Any) -> None:
+    fixed = "4 if json.loads(os.environ[TASK_ENV])['round'] == 0 else 2"
+    imports = "import json, os\nfrom fedtrain.contract import TASK_ENV\n"
+    (adapters.folder / "train.py").write_text(imports + SCRIPT.replace("adapter_rank(1)", fixed))
     adapters.change(
         pods="PerRound", rounds=1, quorum={"minimum": 1}, participants=[C], evaluation={"by": "c"}
     )
     result = adapters.run(*claims(adapters))
     assert result.returncode == 0, result.stderr
-    assert adapters.status["metrics"] == {"rank": 4}
+    assert adapters.status["metrics"] == {"rank": 2}
+    assert adapters.status["coverage"][-1]["truncated"] == ["c"]
+    assert "for the evaluation by c" in str(adapters.status)

@@ -9,10 +9,16 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import jobs
 from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.workloads import Workload
+from fedoperator.verdicts import caveats, memorization, result
 from fedtrain.contract import Role
+from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 DIGEST = "sha256:" + "7" * 64
+RECIPE = {
+    "recipe": {"name": "SFT", "data": {"files": ["train.*"], "testFiles": ["test.*"]}},
+    "model": {"init": {}, "base": {"claimName": "llama"}},
+}
 PARTICIPANTS = [
     {"name": "north", "adapterRank": 2},
     {"name": "south", "base": {"claimName": "southern-llama", "path": "v2"}},
@@ -59,10 +65,12 @@ def test_who_initialises_makes_the_global_adapter_and_each_trains_one_of_its_own
 @pytest.mark.parametrize(
     ("north", "fields", "rank"),
     [
-        ({}, {}, 8),
-        ({"site": "north"}, {"pods": "Resident"}, 8),
+        ({}, {}, 2),
+        ({"site": "north"}, {"pods": "Resident"}, 2),
+        ({}, RECIPE, 8),
+        ({"site": "north"}, RECIPE | {"pods": "Resident"}, 8),
         ({"adapterRank": 8}, {"pods": "Resident"}, 8),
-        ({}, {"pods": "Resident"}, 2),
+        ({}, RECIPE | {"pods": "Resident"}, 2),
         ({"site": "north"}, {"exchange": {"size": "1Gi", "exclude": ["v.*"]}}, 2),
     ],
 )
@@ -138,3 +146,19 @@ def test_how_far_off_the_products_are_stands_in_the_record():
     cluster.succeed(cluster.active_tasks(Role.AGGREGATE)[0], residual=0.25)
     cluster.settle()
     assert cluster.round(1).status.measured.residual == 0.25
+
+
+@pytest.mark.parametrize("pods", ["PerRound", "Resident"])
+def test_the_caveat_follows_the_pods_that_ran_and_not_the_manifest(pods):
+    adapters = {"aggregation": "Product", "rank": 8}
+    fields = RECIPE | {"adapters": adapters, "evaluation": {}, "rounds": 1}
+    build = a_resident_cluster if pods == "Resident" else a_cluster
+    ran = build(PARTICIPANTS, **fields).run_to_end().training
+    metrics = dict.fromkeys(memorization.BY_ROUND, 1.0)
+    checked = [past.replace(metrics=metrics) for past in ran.status.evaluations]
+    training = ran.replace(
+        spec=ran.spec.replace(pods="Resident"), status=ran.status.replace(evaluations=checked)
+    )
+    found = caveats.list_caveats(result.find_result(training))
+    for lines in (found, memorization.describe_rounds(training)):
+        assert any("north" in line for line in lines) == (pods == "Resident")

@@ -95,7 +95,6 @@ def train(
     identities: Path | None,
     *,
     resident: bool,
-    starts: int = 1,
 ) -> list[str]:
     """Run a training whose participants are at sites, and return the digest of each round."""
     folder.mkdir()
@@ -127,7 +126,7 @@ def train(
     for name in names:
         logs = [path.name for path in (folder / name / "logs").glob("*-train-*")]
         logs = [log for log in logs if not log.endswith(f"-{PROBE_ATTEMPT}.log")]
-        assert len(logs) == (starts if resident else spec["rounds"]), logs
+        assert len(logs) == (1 if resident else spec["rounds"]), logs
     for name in spec.get("privacy", {}).get("keyHolders", ()):
         logs = [path.name for path in (folder / name / "logs").glob("*-open-*")]
         assert len(logs) == (1 if resident else spec["rounds"]), logs
@@ -158,7 +157,7 @@ def test_with_error_feedback_and_evaluations(tmp_path: Path) -> None:
 
 
 @for_release
-def test_a_script_with_a_lower_rank_restarts_to_evaluate_the_whole_adapter(tmp_path: Path) -> None:
+def test_a_script_with_a_lower_rank_keeps_running_to_evaluate(tmp_path: Path) -> None:
     spec = {
         "rounds": 2,
         "pods": "Resident",
@@ -168,9 +167,9 @@ def test_a_script_with_a_lower_rank_restarts_to_evaluate_the_whole_adapter(tmp_p
         "evaluation": {},
         "participants": [{"name": "a", "site": "a", "adapterRank": 2}],
     }
-    train(tmp_path / "run", LORA, spec, None, resident=True, starts=2)
+    train(tmp_path / "run", LORA, spec, None, resident=True)
     status = yaml.safe_load((tmp_path / "run/out/status.yaml").read_text())
-    assert (status["evaluatedRound"], status["metrics"]) == (2, {"rank": 4})
+    assert (status["evaluatedRound"], status["metrics"]) == (2, {"rank": 2})
 
 
 @for_release

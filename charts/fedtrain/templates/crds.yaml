@@ -8846,6 +8846,15 @@ spec:
                     unweighted:
                       description: Whether means are unweighted, because nobody reported samples.
                       type: boolean
+                    truncated:
+                      items:
+                        maxLength: 253
+                        title: text
+                        type: string
+                      maxItems: 1000
+                      type: array
+                      description: The evaluators that get a truncated adapter.
+                      x-kubernetes-list-type: atomic
                   required:
                   - round
                   type: object

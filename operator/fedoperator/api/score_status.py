@@ -105,6 +105,9 @@ class Coverage(StatusModel):
     unweighted: bool = False
     """Whether means are unweighted, because nobody reported samples."""
 
+    truncated: Annotated[list[ShortText], Field(max_length=MAX_NAMES)] | None = None
+    """The evaluators that get a truncated adapter."""
+
 
 class EarlierScores(StatusModel):
     """Each evaluator's last score before this round. If one misses this round's evaluation, that

@@ -18,6 +18,11 @@ def find_warnings(spec: TrainingSpec) -> Iterator[str]:
     yield from _warn_of_text_metrics(spec)
     yield from _warn_of_few_evaluations(spec)
     yield from _warn_of_truncation(spec)
+    if spec.delivers_best and spec.model.earlier is not None and "Initial" not in spec.baselines:
+        yield (
+            "spec.result is Best, but the model of spec.model.from is never scored, so the result "
+            "may be worse than it without a warning; add Initial to spec.evaluation.baselines"
+        )
     if spec.delivers_best and spec.exchange.has_local_layers:
         field = "exclude" if spec.exchange.exclude else "include"
         yield (
@@ -54,7 +59,9 @@ def _warn_of_truncation(spec: TrainingSpec) -> Iterator[str]:
     if names := truncation.list_truncated(spec):
         figures = "scores and the check of memorization" if spec.memorization else "scores"
         cause, remedy = "pods: Resident", "set pods: PerRound"
-        if spec.exchange.has_local_layers:
+        if spec.recipe is None:
+            cause, remedy = "your own script", "choose an evaluator that has none"
+        elif spec.exchange.has_local_layers:
             cause, remedy = "local layers", "exchange all layers"
         yield (
             f"{join_first(names, 3)}: with {cause}, the {figures} cover a model that is truncated "

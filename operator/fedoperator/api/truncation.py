@@ -1,7 +1,10 @@
 """Decides who scores an adapter that is truncated to its `adapterRank`, instead of the whole one.
 
+Only a recipe is known to work at another rank. A script may hard-code its rank, or keep a personal
+model of that rank, and neither shows before it has built its model.
+
 A process builds its adapter once, so the global rank needs new processes. A site's agent replaces a
-resident script when the rank changes. Hosted resident pods may hold the only copy of `rnd.state`,
+resident recipe when the rank changes. Hosted resident pods may hold the only copy of `rnd.state`,
 and a second group beside them would need more GPUs, so they keep their rank. So does a participant
 with local layers, because these may include factors of that rank.
 """
@@ -17,15 +20,20 @@ def has_lower_rank(spec: TrainingSpec, participant: Participant) -> bool:
 def scores_truncated(spec: TrainingSpec, name: str) -> bool:
     """Whether a participant's evaluations cannot use the whole global adapter."""
     participant = spec.participant(name)
-    if participant is None or spec.only_evaluates or not has_lower_rank(spec, participant):
+    if participant is None or not has_lower_rank(spec, participant):
         return False
+    if spec.recipe is None:
+        return True
     has_resident_pods = spec.pods == "Resident" and participant.site is None
-    return has_resident_pods or spec.exchange.has_local_layers
+    return not spec.only_evaluates and (has_resident_pods or spec.exchange.has_local_layers)
 
 
 def list_truncated(spec: TrainingSpec) -> list[str]:
     """The names of the evaluators who score a truncated adapter."""
-    if spec.evaluation is None or spec.evaluator is not None:
-        return []
-    names = [name for name in spec.by_name if spec.evaluation.by in ("Participants", name)]
-    return [name for name in names if scores_truncated(spec, name)]
+    return [name for name in list_lower_ranked(spec) if scores_truncated(spec, name)]
+
+
+def list_lower_ranked(spec: TrainingSpec) -> list[str]:
+    """The names of the evaluators whose `adapterRank` is below the global rank."""
+    lower = {one.name for one in spec.participants if has_lower_rank(spec, one)}
+    return [name for name in spec.evaluator_names if name in lower]

@@ -191,7 +191,7 @@ def _describe_result(training: Training) -> list[str]:
     sentence = f"The result is the model of round {result.round}"
     if result.metrics:
         sentence += f": {Totals.from_training(focus_on_result(training)).format(', ')}"
-    if check := memorization.describe_check(result.metrics):
+    if check := memorization.describe_check(result.metrics, result.truncated):
         return [f"{sentence}.", f"Memorization: {check}"]
     return [f"{sentence}."]
 

@@ -12,6 +12,9 @@ def list_caveats(scores: ModelScores) -> list[str]:
     found = []
     if scores.missing_evaluators:
         found.append(f"not evaluated by {scores.missing_evaluators}")
+    if scores.truncated:
+        names = join_first(scores.truncated, _MAX_NAMES)
+        found.append(f"truncated to adapterRank for the evaluation by {names}")
     if scores.absent:
         found.append(f"trained without {join_first(scores.absent, _MAX_NAMES)}")
     if (fall := scores.fall) is not None:

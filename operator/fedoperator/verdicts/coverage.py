@@ -2,11 +2,12 @@
 
 from collections.abc import Mapping
 
+from fedoperator.api import truncation
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import MAX_NAMED_MISSING, NOT_FINITE, Coverage
 from fedoperator.api.task_status import TaskStatus
-from fedoperator.api.training import TrainingSpec
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.verdicts import main_metric
 from fedoperator.verdicts.measured import count_records
 from fedtrain.contract import drop_memorization
@@ -70,6 +71,20 @@ def name_missing(coverage: Coverage) -> str:
     named = ", ".join(f"{name} ({why})" for name, why in sorted(coverage.reasons.items()))
     more = coverage.missing - len(coverage.reasons)
     return f"{named} and {more} more" if more else named
+
+
+def find_truncated(training: Training, number: int) -> list[str]:
+    """The evaluators of the round `number` whose adapter was truncated to their `adapterRank`.
+
+    The spec does not tell, because a local run or a queue may have given up resident pods. A round
+    whose coverage is no longer stored counts like the nearest one that is.
+    """
+    if not training.status.coverage:  # before version 0.8.0, every lower rank was truncated
+        return truncation.list_lower_ranked(training.spec)
+    nearest = min(training.status.coverage, key=lambda one: abs(one.round - number))
+    reasons = nearest.reasons if nearest.round == number else {}
+    absent = {name for name, why in reasons.items() if why not in (NOT_FINITE, METRIC_MISSING)}
+    return [name for name in nearest.truncated or () if name not in absent]
 
 
 def is_unweighted(status: RoundStatus) -> bool:

@@ -1,11 +1,12 @@
 """Says what `evaluation.memorization` has found at all participants together, and at each."""
 
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.common.formatting import pluralize
+from fedoperator.common.formatting import join_first, pluralize
+from fedoperator.verdicts.coverage import find_truncated
 from fedtrain.contract import (
     CHECKED_PARTICIPANTS,
     MEMORIZATION_CAVEAT,
@@ -36,15 +37,15 @@ def _collect_metrics(training: Training) -> dict[int, dict[str, float]]:
     return found
 
 
-def describe_check(metrics: Mapping[str, float]) -> str:
+def describe_check(metrics: Mapping[str, float], truncated: Sequence[str] = ()) -> str:
     """The result of the model with these totals and its caveat, or "" if it was not checked."""
-    summary = _summarize(metrics)
+    summary = _summarize(metrics, truncated)
     return f"{summary}. {MEMORIZATION_CAVEAT}" if summary else ""
 
 
-def format_check(metrics: Mapping[str, float]) -> list[str]:
+def format_check(metrics: Mapping[str, float], truncated: Sequence[str] = ()) -> list[str]:
     """The same as lines with a label, for a terminal."""
-    summary = _summarize(metrics)
+    summary = _summarize(metrics, truncated)
     return [f"Memorization: {summary}.", *format_caveat()] if summary else []
 
 
@@ -53,7 +54,7 @@ def format_caveat() -> list[str]:
     return [*textwrap.wrap(SAMPLE_CAVEAT, _WIDTH), *textwrap.wrap(PASSAGES_HINT, _WIDTH)]
 
 
-def _summarize(metrics: Mapping[str, float]) -> str:
+def _summarize(metrics: Mapping[str, float], truncated: Sequence[str] = ()) -> str:
     if not all(name in metrics for name in BY_ROUND):
         return ""
     checked, records, repeated, auc, unfit = (metrics[name] for name in BY_ROUND)
@@ -61,14 +62,19 @@ def _summarize(metrics: Mapping[str, float]) -> str:
         f"{describe_repeats(repeated, records)} "
         f"at {pluralize(int(checked), 'participant')}, mean AUC {auc:.2f}"
     )
-    return f"{text}, but unfit at {unfit:.0f}" if unfit else text
+    if unfit:
+        text += f", but unfit at {unfit:.0f}"
+    if truncated:
+        names = join_first(truncated, 3)
+        text += f"; adapterRank truncates the model at {names}, and the whole one may repeat more"
+    return text
 
 
 def describe_rounds(training: Training) -> list[str]:
     """A line for each of the last checked models, and for status.result, without the caveat."""
     lines = {}
     for number, metrics in sorted(_collect_metrics(training).items()):
-        if check := _summarize(metrics):
+        if check := _summarize(metrics, find_truncated(training, number)):
             lines[number] = f"round {number}: {check}"
     shown = list(lines)[-_MOST_LINES:]
     if (result := training.status.result) is not None and result.round in lines:

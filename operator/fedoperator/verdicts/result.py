@@ -32,6 +32,7 @@ class ModelScores(Model):
         contributors, absent: The participants with and without an update in it. Both are empty if
             that is not known.
         baselines: The baselines, with this model's scores as `together`, if they are known.
+        truncated: The evaluators who scored only the part of it that fits their `adapterRank`.
         fall: How it is worse than the initial model, if it is.
         uncompared_round: An earlier best round with which it could not be compared.
     """
@@ -47,6 +48,7 @@ class ModelScores(Model):
     contributors: list[str] = Field(default_factory=list)
     absent: list[str] = Field(default_factory=list)
     baselines: Baselines | None = None
+    truncated: list[str] = Field(default_factory=list)
     fall: regression.Fall | None = None
     uncompared_round: int | None = None
 
@@ -114,6 +116,7 @@ def find_scores(
     return scores.replace(
         has_one_evaluator=len(spec.evaluator_names) == 1 and len(names) <= 1,
         baselines=baselines,
+        truncated=coverage.find_truncated(training, number) if scores.metrics else [],
         fall=fall,
         uncompared_round=best.uncompared_round if best and best.round == number else None,
     )

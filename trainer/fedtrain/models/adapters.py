@@ -76,8 +76,7 @@ def has_base_layers(schema: Schema) -> bool:
 def adapter_rank(default: int) -> int:
     """Return the LoRA rank that the federation sets for this participant's adapter.
 
-    Call it before `rounds`, as in `LoraConfig(r=adapter_rank(8), ...)`. A process that only
-    evaluates may get the global rank instead of the participant's `adapterRank`.
+    Call it before `rounds`, as in `LoraConfig(r=adapter_rank(8), ...)`.
 
     Args:
         default: The rank to use outside a federation, or if the training sets none.

@@ -108,7 +108,7 @@ def _describe_result(side: Side, names: Sequence[str]) -> Iterator[str]:
     scores = replace(totals, metrics={name: metrics[name] for name in names if name in metrics})
     yield f"result: {result_text.describe(side.training)}"
     yield scores.format(", ") or "no scores of this model were reported"
-    yield from memorization.format_check(metrics)
+    yield from memorization.format_check(metrics, side.result.truncated)
 
 
 def _load_side(given: str, options: argparse.Namespace) -> Side:

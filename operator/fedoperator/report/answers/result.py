@@ -7,6 +7,7 @@ from fedoperator.report import markup, origin, widgets
 from fedoperator.report.markup import Cell, Exact, Raw, element
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import direction, main_metric, memorization
+from fedoperator.verdicts.coverage import find_truncated
 from fedoperator.verdicts.result import focus_on_result
 
 KEPT_PRIVATE = (
@@ -68,7 +69,8 @@ def _render_metrics(training: Training) -> Raw:
         )
         for other in others
     ]
-    check = ("Memorization", widgets.prose(memorization.describe_check(status.metrics)))
+    truncated = find_truncated(training, status.evaluated_round or 0)
+    check = ("Memorization", widgets.prose(memorization.describe_check(status.metrics, truncated)))
     return markup.join(
         [
             widgets.answer(

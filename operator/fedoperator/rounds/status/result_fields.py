@@ -3,6 +3,7 @@
 They copy what `verdicts.result` needs from the rounds, because spec.history deletes those.
 """
 
+from fedoperator.api import truncation
 from fedoperator.api.round import Rounds
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import Coverage
@@ -64,7 +65,9 @@ def _list_coverage(spec: TrainingSpec, status: TrainingStatus, rounds: Rounds) -
         found[number] = _add_newcomers(spec, found[number], best[number])
     for number, rnd in rounds.items():
         if number in wanted and evaluation.is_over(rnd.status):
-            found[number] = coverage.measure(spec, rnd)
+            # A later change of ranks or pods does not change what was scored.
+            cut = found[number].truncated if number in found else truncation.list_truncated(spec)
+            found[number] = coverage.measure(spec, rnd).replace(truncated=cut or None)
     return [found[number] for number in sorted(found)]
 
 

@@ -122,7 +122,7 @@ def _list(options: argparse.Namespace) -> int:
     metric_columns.print_notes(names, records)
     if (delivered := result.find_result(training)) is not None:
         print("\nResult:", escape.line(result_text.describe(training)))
-        for line in memorization.format_check(delivered.metrics):
+        for line in memorization.format_check(delivered.metrics, delivered.truncated):
             print(line)
     return 0
 
