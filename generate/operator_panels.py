@@ -34,9 +34,10 @@ def in_phases(pattern: str) -> str:
 
 
 MAIN_METRIC = (
-    f"max by ({TRAINING_KEY}, metric) (fedtrain_global_metric)"
-    f" and on ({TRAINING_KEY}, metric) fedtrain_training_main_metric"
+    f"max by ({TRAINING_KEY}, metric) (fedtrain_result_metric)"
+    f" and on ({TRAINING_KEY}, metric) fedtrain_result_main_metric"
 )
+CAVEATS = best("result_caveat", f"{TRAINING_KEY}, caveat", "")
 
 OPERATOR: Mapping[str, tuple[Panel, ...]] = {
     "At a glance": (
@@ -61,12 +62,14 @@ OPERATOR: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "All trainings",
-            "A training's name leads to its dashboard.",
+            "The score is that of the result. A training's name leads to its dashboard.",
             {
                 f"{best('training_phase', f'{TRAINING_KEY}, phase', '')} == 1": "",
                 best("training_reason", f"{TRAINING_KEY}, reason", ""): "",
                 best("training_round", TRAINING_KEY, ""): "round",
                 best("training_rounds", TRAINING_KEY, ""): "of",
+                best("result_round", TRAINING_KEY, ""): "result's round",
+                f"sum by ({TRAINING_KEY}) ({CAVEATS} > bool 0)": "caveats",
                 MAIN_METRIC: "score",
             },
             kind="table",

@@ -15,6 +15,7 @@ NO_SCORES = "Nothing was evaluated, or a privacy budget keeps the scores at the 
 NO_PROGRESS = "No task is running, or a privacy budget hides its progress."
 NO_UPDATES = "There is no update, or sealing or shared noise hides single updates."
 NO_SAMPLES = "There is no update, or it has shared noise, where nobody counts samples."
+NO_BASELINES = "There are no baselines, or a privacy budget keeps their scores at the participants."
 NO_END = "No estimate"
 NO_DCGM = "No pod of this training has a GPU, or Prometheus does not scrape NVIDIA's DCGM exporter."
 NO_CADVISOR = "No pod of this training is running, or Prometheus does not scrape the kubelets."
@@ -55,8 +56,19 @@ def of_model(model: str) -> str:
     return f'{OF_TRAINING[:-1]},model="{model}"}}'
 
 
-def of_main_metric(expression: str) -> str:
-    return f"{expression} and on (metric) fedtrain_training_main_metric{OF_TRAINING}"
+def of_main_metric(expression: str, of: str = "training") -> str:
+    return f"{expression} and on (metric) fedtrain_{of}_main_metric{OF_TRAINING}"
+
+
+def of_baselines(title: str, description: str, metric: str, of: str) -> Panel:
+    """A panel with a bar for each model. of: whose main metric it shows."""
+    queries = {
+        of_main_metric(best(metric, "metric, total", of_model(model)), of): (
+            model + ": {{metric}}, {{total}}"
+        )
+        for model in ("initial", "alone", "together")
+    }
+    return Panel(title, description, queries, kind="bargauge", empty=NO_BASELINES)
 
 
 def seconds_until(what: str, by: str = "") -> str:
@@ -82,6 +94,7 @@ def of_pods(title: str, description: str, query: str, unit: str) -> Panel:
 
 PHASE = f"{best('training_phase', 'phase')} == 1"
 MISSING = f"topk({SHOWN}, {best('participant_missing', 'participant, reason')})"
+CAVEATS = f"{best('result_caveat', 'caveat')} > 0"
 STAGES = best("task_stage", f"{TASK}, stage")
 GAIN = " - ".join(
     best("participant_baseline_metric", "participant, metric", of_model(model))
@@ -109,15 +122,19 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             height=4,
         ),
         Panel(
-            "Main metric",
-            "The latest score in the metric that the panels below are about.",
-            {of_main_metric(best("global_metric", "metric")): "{{metric}}"},
+            "Result",
+            "The score and round of the model that the training delivers. While rounds continue "
+            "and that has no score, this is the last evaluated model.",
+            {
+                of_main_metric(best("result_metric", "metric"), "result"): "{{metric}}",
+                best("result_round"): "round",
+            },
             kind="stat",
             width=4,
             height=4,
             below=True,
             text="value_and_name",
-            empty=NO_SCORES,
+            empty="No model yet, or the training cannot be reconciled.",
         ),
         number(
             "Round ends in",
@@ -135,8 +152,19 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             NO_END,
         ),
         Panel(
+            "Caveats of the result",
+            "How many did not score it or have no update in it, and whether it is worse than the "
+            "initial model. `fedtrain describe` has the names.",
+            {or_none(CAVEATS, "caveat", "None known"): "{{caveat}}"},
+            kind="stat",
+            width=24,
+            height=3,
+            text="value_and_name",
+            colors=((1, "orange"),),
+        ),
+        Panel(
             "Main metric by round",
-            "The score that `kubectl get` shows, for each of the last 50 evaluated rounds.",
+            "The metric that `kubectl get` shows, for each of the last 50 evaluated rounds.",
             {of_main_metric(best("global_metric_by_round", "metric, round")): "{{metric}}"},
             kind="trend",
             below=True,
@@ -150,20 +178,13 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             empty="No task is training, or its loss is private: with a privacy budget, with sealed "
             "updates, or at a site whose owner has not shared it.",
         ),
-        Panel(
+        of_baselines(
             "Initial, alone and together",
             "The main metric before training, after each participant has trained alone, and for "
-            "the global model. Alone is measured after the last round. `fedtrain describe` says "
+            "the result. Alone is measured after the last round. `fedtrain describe` says "
             "whether a difference is more than chance.",
-            {
-                of_main_metric(best("baseline_metric", "metric, total", of_model(model))): (
-                    model + ": {{metric}}, {{total}}"
-                )
-                for model in ("initial", "alone", "together")
-            },
-            kind="bargauge",
-            empty="There are no spec.evaluation.baselines, or a privacy budget keeps their scores "
-            "at the participants.",
+            "result_baseline_metric",
+            of="result",
         ),
         Panel(
             "Slowest tasks",
@@ -305,6 +326,12 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
             },
             right=("highest AUC",),
             empty="Needs evaluation.memorization, which does not work with a privacy budget.",
+        ),
+        of_baselines(
+            "Baselines and the last model",
+            "Here, together is the last evaluated model, which need not be the result.",
+            "baseline_metric",
+            of="training",
         ),
         Panel(
             "Together minus alone",

@@ -352,7 +352,9 @@ data:
           "renameByName": {
            "Value #C": "round",
            "Value #D": "of",
-           "Value #E": "score"
+           "Value #E": "result's round",
+           "Value #F": "caveats",
+           "Value #G": "score"
           },
           "indexByName": {
            "namespace": 0,
@@ -361,8 +363,10 @@ data:
            "reason": 3,
            "Value #C": 4,
            "Value #D": 5,
-           "metric": 6,
-           "Value #E": 7
+           "Value #E": 6,
+           "Value #F": 7,
+           "metric": 8,
+           "Value #G": 9
           }
          }
         }
@@ -495,8 +499,24 @@ data:
          "legendFormat": "of"
         },
         {
-         "expr": "max by (namespace, training, metric) (fedtrain_global_metric) and on (namespace, training, metric) fedtrain_training_main_metric",
+         "expr": "max by (namespace, training) (fedtrain_result_round)",
          "refId": "E",
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": "result's round"
+        },
+        {
+         "expr": "sum by (namespace, training) (max by (namespace, training, caveat) (fedtrain_result_caveat) > bool 0)",
+         "refId": "F",
+         "instant": true,
+         "range": false,
+         "format": "table",
+         "legendFormat": "caveats"
+        },
+        {
+         "expr": "max by (namespace, training, metric) (fedtrain_result_metric) and on (namespace, training, metric) fedtrain_result_main_metric",
+         "refId": "G",
          "instant": true,
          "range": false,
          "format": "table",
@@ -504,7 +524,7 @@ data:
         }
        ],
        "title": "All trainings",
-       "description": "A training's name leads to its dashboard.",
+       "description": "The score is that of the result. A training's name leads to its dashboard.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1832,22 +1852,29 @@ data:
        "fieldConfig": {
         "defaults": {
          "unit": "short",
-         "noValue": "Nothing was evaluated, or a privacy budget keeps the scores at the participants."
+         "noValue": "No model yet, or the training cannot be reconciled."
         },
         "overrides": []
        },
        "id": 5,
        "targets": [
         {
-         "expr": "max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "expr": "max by (metric) (fedtrain_result_metric{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_result_main_metric{namespace=\"$namespace\",training=\"$training\"}",
          "refId": "A",
          "instant": true,
          "range": false,
          "legendFormat": "{{metric}}"
+        },
+        {
+         "expr": "max(fedtrain_result_round{namespace=\"$namespace\",training=\"$training\"})",
+         "refId": "B",
+         "instant": true,
+         "range": false,
+         "legendFormat": "round"
         }
        ],
-       "title": "Main metric",
-       "description": "The latest score in the metric that the panels below are about.",
+       "title": "Result",
+       "description": "The score and round of the model that the training delivers. While rounds continue and that has no score, this is the last evaluated model.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -1953,6 +1980,64 @@ data:
        "repeatDirection": "h"
       },
       {
+       "type": "stat",
+       "transparent": false,
+       "transformations": [],
+       "options": {
+        "graphMode": "none",
+        "colorMode": "background",
+        "justifyMode": "auto",
+        "reduceOptions": {
+         "calcs": []
+        },
+        "textMode": "value_and_name",
+        "orientation": "auto"
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "thresholds": {
+          "mode": "absolute",
+          "steps": [
+           {
+            "value": null,
+            "color": "green"
+           },
+           {
+            "value": 1,
+            "color": "orange"
+           }
+          ]
+         }
+        },
+        "overrides": []
+       },
+       "id": 8,
+       "targets": [
+        {
+         "expr": "max by (caveat) (fedtrain_result_caveat{namespace=\"$namespace\",training=\"$training\"}) > 0 or on() label_replace(vector(0), \"caveat\", \"None known\", \"\", \"\")",
+         "refId": "A",
+         "instant": true,
+         "range": false,
+         "legendFormat": "{{caveat}}"
+        }
+       ],
+       "title": "Caveats of the result",
+       "description": "How many did not score it or have no update in it, and whether it is worse than the initial model. `fedtrain describe` has the names.",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "h": 3,
+        "w": 24,
+        "x": 0,
+        "y": 5
+       },
+       "repeatDirection": "h"
+      },
+      {
        "type": "trend",
        "transparent": false,
        "transformations": [
@@ -2012,7 +2097,7 @@ data:
         },
         "overrides": []
        },
-       "id": 8,
+       "id": 9,
        "targets": [
         {
          "expr": "max by (metric, round) (fedtrain_global_metric_by_round{namespace=\"$namespace\",training=\"$training\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
@@ -2024,7 +2109,7 @@ data:
         }
        ],
        "title": "Main metric by round",
-       "description": "The score that `kubectl get` shows, for each of the last 50 evaluated rounds.",
+       "description": "The metric that `kubectl get` shows, for each of the last 50 evaluated rounds.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -2033,7 +2118,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 0,
-        "y": 5
+        "y": 8
        },
        "repeatDirection": "h"
       },
@@ -2064,7 +2149,7 @@ data:
         },
         "overrides": []
        },
-       "id": 9,
+       "id": 10,
        "targets": [
         {
          "expr": "topk(10, max by (participant) (fedtrain_task_loss{namespace=\"$namespace\",training=\"$training\"}))",
@@ -2084,7 +2169,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 8,
-        "y": 5
+        "y": 8
        },
        "repeatDirection": "h"
       },
@@ -2111,28 +2196,28 @@ data:
          "color": {
           "mode": "palette-classic"
          },
-         "noValue": "There are no spec.evaluation.baselines, or a privacy budget keeps their scores at the participants."
+         "noValue": "There are no baselines, or a privacy budget keeps their scores at the participants."
         },
         "overrides": []
        },
-       "id": 10,
+       "id": 11,
        "targets": [
         {
-         "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"initial\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "expr": "max by (metric, total) (fedtrain_result_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"initial\"}) and on (metric) fedtrain_result_main_metric{namespace=\"$namespace\",training=\"$training\"}",
          "refId": "A",
          "instant": true,
          "range": false,
          "legendFormat": "initial: {{metric}}, {{total}}"
         },
         {
-         "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "expr": "max by (metric, total) (fedtrain_result_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}) and on (metric) fedtrain_result_main_metric{namespace=\"$namespace\",training=\"$training\"}",
          "refId": "B",
          "instant": true,
          "range": false,
          "legendFormat": "alone: {{metric}}, {{total}}"
         },
         {
-         "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+         "expr": "max by (metric, total) (fedtrain_result_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) and on (metric) fedtrain_result_main_metric{namespace=\"$namespace\",training=\"$training\"}",
          "refId": "C",
          "instant": true,
          "range": false,
@@ -2140,7 +2225,7 @@ data:
         }
        ],
        "title": "Initial, alone and together",
-       "description": "The main metric before training, after each participant has trained alone, and for the global model. Alone is measured after the last round. `fedtrain describe` says whether a difference is more than chance.",
+       "description": "The main metric before training, after each participant has trained alone, and for the result. Alone is measured after the last round. `fedtrain describe` says whether a difference is more than chance.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -2149,7 +2234,7 @@ data:
         "h": 8,
         "w": 8,
         "x": 16,
-        "y": 5
+        "y": 8
        },
        "repeatDirection": "h"
       },
@@ -2180,7 +2265,7 @@ data:
         },
         "overrides": []
        },
-       "id": 11,
+       "id": 12,
        "targets": [
         {
          "expr": "topk(10, clamp_min(max by (participant, role) (fedtrain_task_expected_end_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) - time(), 0))",
@@ -2200,7 +2285,7 @@ data:
         "h": 6,
         "w": 8,
         "x": 0,
-        "y": 13
+        "y": 16
        },
        "repeatDirection": "h"
       },
@@ -2238,7 +2323,7 @@ data:
         },
         "overrides": []
        },
-       "id": 12,
+       "id": 13,
        "targets": [
         {
          "expr": "topk(10, max by (participant, reason) (fedtrain_participant_missing{namespace=\"$namespace\",training=\"$training\"})) or on() label_replace(vector(0), \"participant\", \"Nobody\", \"\", \"\")",
@@ -2258,7 +2343,7 @@ data:
         "h": 6,
         "w": 8,
         "x": 8,
-        "y": 13
+        "y": 16
        },
        "repeatDirection": "h"
       },
@@ -2289,7 +2374,7 @@ data:
         },
         "overrides": []
        },
-       "id": 13,
+       "id": 14,
        "targets": [
         {
          "expr": "max(fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
@@ -2330,14 +2415,14 @@ data:
         "h": 6,
         "w": 8,
         "x": 16,
-        "y": 13
+        "y": 16
        },
        "repeatDirection": "h"
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 14,
+       "id": 15,
        "panels": [
         {
          "type": "timeseries",
@@ -2367,7 +2452,7 @@ data:
           },
           "overrides": []
          },
-         "id": 15,
+         "id": 16,
          "targets": [
           {
            "expr": "bottomk(10, max by (participant, role) (fedtrain_task_step{namespace=\"$namespace\",training=\"$training\"}) / max by (participant, role) (fedtrain_task_steps{namespace=\"$namespace\",training=\"$training\"}))",
@@ -2387,7 +2472,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 20
+          "y": 23
          },
          "repeatDirection": "h"
         },
@@ -2419,7 +2504,7 @@ data:
           },
           "overrides": []
          },
-         "id": 16,
+         "id": 17,
          "targets": [
           {
            "expr": "bottomk(10, max by (participant, role, unit) (fedtrain_task_speed{namespace=\"$namespace\",training=\"$training\"}))",
@@ -2439,7 +2524,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 20
+          "y": 23
          },
          "repeatDirection": "h"
         },
@@ -2471,7 +2556,7 @@ data:
           },
           "overrides": []
          },
-         "id": 17,
+         "id": 18,
          "targets": [
           {
            "expr": "topk(10, time() - max by (participant, role) (fedtrain_task_advanced_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}))",
@@ -2491,7 +2576,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 20
+          "y": 23
          },
          "repeatDirection": "h"
         },
@@ -2523,7 +2608,7 @@ data:
           },
           "overrides": []
          },
-         "id": 18,
+         "id": 19,
          "targets": [
           {
            "expr": "topk(10, max by (participant, role) (fedtrain_task_gpu_memory_bytes{namespace=\"$namespace\",training=\"$training\"}))",
@@ -2543,7 +2628,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 20
+          "y": 23
          },
          "repeatDirection": "h"
         },
@@ -2579,7 +2664,7 @@ data:
           },
           "overrides": []
          },
-         "id": 19,
+         "id": 20,
          "targets": [
           {
            "expr": "sum by (role, stage) (max by (participant, role, stage) (fedtrain_task_stage{namespace=\"$namespace\",training=\"$training\"}))",
@@ -2599,7 +2684,7 @@ data:
           "h": 4,
           "w": 16,
           "x": 0,
-          "y": 28
+          "y": 31
          },
          "repeatDirection": "h"
         },
@@ -2624,7 +2709,7 @@ data:
           },
           "overrides": []
          },
-         "id": 20,
+         "id": 21,
          "targets": [
           {
            "expr": "max(fedtrain_round_quorum_misses{namespace=\"$namespace\",training=\"$training\"})",
@@ -2644,7 +2729,7 @@ data:
           "h": 4,
           "w": 4,
           "x": 16,
-          "y": 28
+          "y": 31
          },
          "repeatDirection": "h"
         },
@@ -2669,7 +2754,7 @@ data:
           },
           "overrides": []
          },
-         "id": 21,
+         "id": 22,
          "targets": [
           {
            "expr": "max(fedtrain_training_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"}) * 1000",
@@ -2689,7 +2774,7 @@ data:
           "h": 4,
           "w": 4,
           "x": 20,
-          "y": 28
+          "y": 31
          },
          "repeatDirection": "h"
         }
@@ -2699,13 +2784,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 19
+        "y": 22
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 22,
+       "id": 23,
        "panels": [
         {
          "type": "timeseries",
@@ -2734,7 +2819,7 @@ data:
           },
           "overrides": []
          },
-         "id": 23,
+         "id": 24,
          "targets": [
           {
            "expr": "max(fedtrain_training_round{namespace=\"$namespace\",training=\"$training\"})",
@@ -2775,7 +2860,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 33
+          "y": 36
          },
          "repeatDirection": "h"
         },
@@ -2806,7 +2891,7 @@ data:
           },
           "overrides": []
          },
-         "id": 24,
+         "id": 25,
          "targets": [
           {
            "expr": "max by (phase) (fedtrain_training_phase{namespace=\"$namespace\",training=\"$training\"}) == 1",
@@ -2826,7 +2911,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 33
+          "y": 36
          },
          "repeatDirection": "h"
         },
@@ -2857,7 +2942,7 @@ data:
           },
           "overrides": []
          },
-         "id": 25,
+         "id": 26,
          "targets": [
           {
            "expr": "time() - max(fedtrain_round_started_timestamp_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -2877,7 +2962,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 33
+          "y": 36
          },
          "repeatDirection": "h"
         }
@@ -2887,13 +2972,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 32
+        "y": 35
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 26,
+       "id": 27,
        "panels": [
         {
          "type": "timeseries",
@@ -2939,7 +3024,7 @@ data:
            }
           ]
          },
-         "id": 27,
+         "id": 28,
          "targets": [
           {
            "expr": "label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\", metric!~\"memorization_.*\"}) and on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"over all records\", \"\", \"\") or label_replace(max by (metric) (fedtrain_global_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\", metric!~\"memorization_.*\"}) unless on (metric) (max by (metric) (fedtrain_global_metric_from_counts{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"}) == 1), \"total\", \"mean over participants\", \"\", \"\")",
@@ -2966,7 +3051,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 42
+          "y": 45
          },
          "repeatDirection": "h"
         },
@@ -2997,7 +3082,7 @@ data:
           },
           "overrides": []
          },
-         "id": 28,
+         "id": 29,
          "targets": [
           {
            "expr": "max by (participant, role, metric) (fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\",metric=~\"$metric\"})",
@@ -3017,7 +3102,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 42
+          "y": 45
          },
          "repeatDirection": "h"
         },
@@ -3066,7 +3151,7 @@ data:
            }
           ]
          },
-         "id": 29,
+         "id": 30,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_metric{namespace=\"$namespace\",training=\"$training\", metric=\"memorization_repeated\"})",
@@ -3093,7 +3178,72 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 42
+          "y": 45
+         },
+         "repeatDirection": "h"
+        },
+        {
+         "type": "bargauge",
+         "transparent": false,
+         "transformations": [],
+         "options": {
+          "displayMode": "basic",
+          "valueMode": "color",
+          "showUnfilled": true,
+          "minVizWidth": 0,
+          "reduceOptions": {
+           "calcs": []
+          },
+          "minVizHeight": 10,
+          "orientation": "horizontal"
+         },
+         "fieldConfig": {
+          "defaults": {
+           "displayName": "${__series.name}",
+           "unit": "short",
+           "min": 0,
+           "color": {
+            "mode": "palette-classic"
+           },
+           "noValue": "There are no baselines, or a privacy budget keeps their scores at the participants."
+          },
+          "overrides": []
+         },
+         "id": 31,
+         "targets": [
+          {
+           "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"initial\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+           "refId": "A",
+           "instant": true,
+           "range": false,
+           "legendFormat": "initial: {{metric}}, {{total}}"
+          },
+          {
+           "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+           "refId": "B",
+           "instant": true,
+           "range": false,
+           "legendFormat": "alone: {{metric}}, {{total}}"
+          },
+          {
+           "expr": "max by (metric, total) (fedtrain_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) and on (metric) fedtrain_training_main_metric{namespace=\"$namespace\",training=\"$training\"}",
+           "refId": "C",
+           "instant": true,
+           "range": false,
+           "legendFormat": "together: {{metric}}, {{total}}"
+          }
+         ],
+         "title": "Baselines and the last model",
+         "description": "Here, together is the last evaluated model, which need not be the result.",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "gridPos": {
+          "h": 8,
+          "w": 8,
+          "x": 0,
+          "y": 53
          },
          "repeatDirection": "h"
         },
@@ -3123,7 +3273,7 @@ data:
           },
           "overrides": []
          },
-         "id": 30,
+         "id": 32,
          "targets": [
           {
            "expr": "topk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"})) or bottomk(10, max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"together\"}) - max by (participant, metric) (fedtrain_participant_baseline_metric{namespace=\"$namespace\",training=\"$training\",model=\"alone\"}))",
@@ -3142,8 +3292,8 @@ data:
          "gridPos": {
           "h": 8,
           "w": 8,
-          "x": 0,
-          "y": 50
+          "x": 8,
+          "y": 53
          },
          "repeatDirection": "h"
         }
@@ -3153,13 +3303,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 41
+        "y": 44
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 31,
+       "id": 33,
        "panels": [
         {
          "type": "timeseries",
@@ -3192,7 +3342,7 @@ data:
           },
           "overrides": []
          },
-         "id": 32,
+         "id": 34,
          "targets": [
           {
            "expr": "max by (state) (fedtrain_round_participants{namespace=\"$namespace\",training=\"$training\"})",
@@ -3219,7 +3369,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 59
+          "y": 62
          },
          "repeatDirection": "h"
         },
@@ -3250,7 +3400,7 @@ data:
           },
           "overrides": []
          },
-         "id": 33,
+         "id": 35,
          "targets": [
           {
            "expr": "max by (reason) (fedtrain_round_lost_participants{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"reason\", \"none\", \"\", \"\")",
@@ -3284,7 +3434,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 59
+          "y": 62
          },
          "repeatDirection": "h"
         },
@@ -3315,7 +3465,7 @@ data:
           },
           "overrides": []
          },
-         "id": 34,
+         "id": 36,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_rounds_lost{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"participant\", \"none\", \"\", \"\")",
@@ -3342,7 +3492,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 59
+          "y": 62
          },
          "repeatDirection": "h"
         },
@@ -3374,7 +3524,7 @@ data:
           },
           "overrides": []
          },
-         "id": 35,
+         "id": 37,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_weight{namespace=\"$namespace\",training=\"$training\"})",
@@ -3394,7 +3544,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 67
+          "y": 70
          },
          "repeatDirection": "h"
         },
@@ -3426,7 +3576,7 @@ data:
           },
           "overrides": []
          },
-         "id": 36,
+         "id": 38,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_samples{namespace=\"$namespace\",training=\"$training\"})",
@@ -3446,7 +3596,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 67
+          "y": 70
          },
          "repeatDirection": "h"
         },
@@ -3478,7 +3628,7 @@ data:
           },
           "overrides": []
          },
-         "id": 37,
+         "id": 39,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -3498,7 +3648,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 67
+          "y": 70
          },
          "repeatDirection": "h"
         },
@@ -3529,7 +3679,7 @@ data:
           },
           "overrides": []
          },
-         "id": 38,
+         "id": 40,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_attempt_failures{namespace=\"$namespace\",training=\"$training\"})",
@@ -3549,7 +3699,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 67
+          "y": 70
          },
          "repeatDirection": "h"
         },
@@ -3581,7 +3731,7 @@ data:
           },
           "overrides": []
          },
-         "id": 39,
+         "id": 41,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_training_epsilon{namespace=\"$namespace\",training=\"$training\"})",
@@ -3615,7 +3765,7 @@ data:
           "h": 6,
           "w": 24,
           "x": 0,
-          "y": 75
+          "y": 78
          },
          "repeatDirection": "h"
         }
@@ -3625,13 +3775,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 58
+        "y": 61
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 40,
+       "id": 42,
        "panels": [
         {
          "type": "timeseries",
@@ -3661,7 +3811,7 @@ data:
           },
           "overrides": []
          },
-         "id": 41,
+         "id": 43,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_update_norm{namespace=\"$namespace\",training=\"$training\"})",
@@ -3681,7 +3831,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 82
+          "y": 85
          },
          "repeatDirection": "h"
         },
@@ -3712,7 +3862,7 @@ data:
           },
           "overrides": []
          },
-         "id": 42,
+         "id": 44,
          "targets": [
           {
            "expr": "max by (participant) (fedtrain_participant_update_cosine{namespace=\"$namespace\",training=\"$training\"})",
@@ -3732,7 +3882,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 82
+          "y": 85
          },
          "repeatDirection": "h"
         },
@@ -3812,7 +3962,7 @@ data:
            }
           ]
          },
-         "id": 43,
+         "id": 45,
          "targets": [
           {
            "expr": "max by (of) (fedtrain_aggregation_update_norm{namespace=\"$namespace\",training=\"$training\"})",
@@ -3839,7 +3989,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 82
+          "y": 85
          },
          "repeatDirection": "h"
         },
@@ -3874,7 +4024,7 @@ data:
           },
           "overrides": []
          },
-         "id": 44,
+         "id": 46,
          "targets": [
           {
            "expr": "max by (verdict) (fedtrain_aggregation_updates{namespace=\"$namespace\",training=\"$training\"})",
@@ -3894,7 +4044,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 82
+          "y": 85
          },
          "repeatDirection": "h"
         }
@@ -3904,13 +4054,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 81
+        "y": 84
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 45,
+       "id": 47,
        "panels": [
         {
          "type": "timeseries",
@@ -3940,7 +4090,7 @@ data:
           },
           "overrides": []
          },
-         "id": 46,
+         "id": 48,
          "targets": [
           {
            "expr": "max by (pod, gpu) (DCGM_FI_DEV_GPU_UTIL{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"} or label_replace(DCGM_FI_DEV_GPU_UTIL{exported_namespace=\"$namespace\",exported_pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"}, \"pod\", \"$1\", \"exported_pod\", \"(.*)\"))",
@@ -3960,7 +4110,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 0,
-          "y": 91
+          "y": 94
          },
          "repeatDirection": "h"
         },
@@ -3992,7 +4142,7 @@ data:
           },
           "overrides": []
          },
-         "id": 47,
+         "id": 49,
          "targets": [
           {
            "expr": "max by (pod, gpu) (DCGM_FI_DEV_FB_USED{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"} or label_replace(DCGM_FI_DEV_FB_USED{exported_namespace=\"$namespace\",exported_pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\"}, \"pod\", \"$1\", \"exported_pod\", \"(.*)\"))",
@@ -4012,7 +4162,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 6,
-          "y": 91
+          "y": 94
          },
          "repeatDirection": "h"
         },
@@ -4044,7 +4194,7 @@ data:
           },
           "overrides": []
          },
-         "id": 48,
+         "id": 50,
          "targets": [
           {
            "expr": "sum by (pod) (rate(container_cpu_usage_seconds_total{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\",container!=\"\",container!=\"POD\"}[$__rate_interval]))",
@@ -4064,7 +4214,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 12,
-          "y": 91
+          "y": 94
          },
          "repeatDirection": "h"
         },
@@ -4096,7 +4246,7 @@ data:
           },
           "overrides": []
          },
-         "id": 49,
+         "id": 51,
          "targets": [
           {
            "expr": "sum by (pod) (container_memory_working_set_bytes{namespace=\"$namespace\",pod=~\"$training-(prepare|fetch|init|train|gather|open|aggregate|evaluate|personalize|alone|score|output)-[0-9]+-.*\",container!=\"\",container!=\"POD\"})",
@@ -4116,7 +4266,7 @@ data:
           "h": 8,
           "w": 6,
           "x": 18,
-          "y": 91
+          "y": 94
          },
          "repeatDirection": "h"
         }
@@ -4126,13 +4276,13 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 90
+        "y": 93
        }
       },
       {
        "type": "row",
        "collapsed": true,
-       "id": 50,
+       "id": 52,
        "panels": [
         {
          "type": "timeseries",
@@ -4161,7 +4311,7 @@ data:
           },
           "overrides": []
          },
-         "id": 51,
+         "id": 53,
          "targets": [
           {
            "expr": "max by (phase) (fedtrain_round_duration_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -4188,7 +4338,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 100
+          "y": 103
          },
          "repeatDirection": "h"
         },
@@ -4219,7 +4369,7 @@ data:
           },
           "overrides": []
          },
-         "id": 52,
+         "id": 54,
          "targets": [
           {
            "expr": "max by (use) (fedtrain_round_accelerator_seconds{namespace=\"$namespace\",training=\"$training\"}) or on() label_replace(vector(0), \"use\", \"none\", \"\", \"\")",
@@ -4239,7 +4389,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 100
+          "y": 103
          },
          "repeatDirection": "h"
         },
@@ -4270,7 +4420,7 @@ data:
           },
           "overrides": []
          },
-         "id": 53,
+         "id": 55,
          "targets": [
           {
            "expr": "max(fedtrain_exchange_free_bytes{namespace=\"$namespace\",training=\"$training\"})",
@@ -4297,7 +4447,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 100
+          "y": 103
          },
          "repeatDirection": "h"
         },
@@ -4345,7 +4495,7 @@ data:
            }
           ]
          },
-         "id": 54,
+         "id": 56,
          "targets": [
           {
            "expr": "max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -4372,7 +4522,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 0,
-          "y": 108
+          "y": 111
          },
          "repeatDirection": "h"
         },
@@ -4403,7 +4553,7 @@ data:
           },
           "overrides": []
          },
-         "id": 55,
+         "id": 57,
          "targets": [
           {
            "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"})",
@@ -4430,7 +4580,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 8,
-          "y": 108
+          "y": 111
          },
          "repeatDirection": "h"
         },
@@ -4461,7 +4611,7 @@ data:
           },
           "overrides": []
          },
-         "id": 56,
+         "id": 58,
          "targets": [
           {
            "expr": "max(fedtrain_aggregation_bytes{namespace=\"$namespace\",training=\"$training\"}) / max(fedtrain_aggregation_seconds{namespace=\"$namespace\",training=\"$training\"})",
@@ -4481,7 +4631,7 @@ data:
           "h": 8,
           "w": 8,
           "x": 16,
-          "y": 108
+          "y": 111
          },
          "repeatDirection": "h"
         }
@@ -4491,7 +4641,7 @@ data:
         "h": 1,
         "w": 24,
         "x": 0,
-        "y": 99
+        "y": 102
        }
       }
      ],

@@ -85,7 +85,7 @@ def a_training_that_shows_everything() -> TrainingSnapshot:
         score="accuracy=0.9",
         evaluations=[PastEvaluation(round=1, metrics={"accuracy": 0.9})],
         baselines=Baselines(
-            participants=[ParticipantScores(name="north", **scores)], mean=Scores(**scores)
+            round=1, participants=[ParticipantScores(name="north", **scores)], mean=Scores(**scores)
         ),
         phase="Blocked",
         reason="ImagePullFailed",
@@ -101,7 +101,13 @@ def a_training_that_shows_everything() -> TrainingSnapshot:
     task = task.replace(unit="Tokens", ends_at=NOW, advanced_at=NOW)
     activity = Activity(updated_at=NOW, round_ends_at=NOW, ends_at=NOW, tasks=[task])
     return TrainingSnapshot(
-        status=status, rounds=10, records=records, activity=activity, budget=3, second_total=8
+        status=status,
+        rounds=10,
+        records=records,
+        activity=activity,
+        budget=3,
+        second_total=8,
+        training=a_cluster().training.replace(status=status),
     )
 
 

@@ -16,6 +16,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from tests.support.guarantee_views import Views
+from tests.support.rounds.flawed_result import finish_flawed, start_flawed
 from tests.support.rounds.simulator import a_cluster, with_a_budget
 
 NOW = datetime(2026, 11, 28, tzinfo=UTC)
@@ -336,3 +337,28 @@ def test_promtool_has_nothing_to_say_about_our_metrics(promtool, telemetry):
         [promtool, "check", "metrics"], input=telemetry.render(), capture_output=True, timeout=30
     )
     assert (result.returncode, result.stdout, result.stderr) == (0, b"", b"")
+
+
+@pytest.mark.parametrize(("result", "number", "score"), [("Best", 2, 0.9), ("Last", 3, 0.5)])
+def test_the_result_has_its_own_round_score_and_caveats(telemetry, result, number, score):
+    training = finish_flawed(result=result).training
+    telemetry.set_training(KEY, TrainingSnapshot.from_training(training, ()))
+    assert values(telemetry, "fedtrain_result_round") == {"": number}
+    assert values(telemetry, "fedtrain_result_metric") == {"metric=accuracy": score}
+    assert values(telemetry, "fedtrain_global_metric") == {"metric=accuracy": 0.5}
+    assert set(values(telemetry, "fedtrain_result_baseline_metric").values()) == {0.95, score}
+    assert set(values(telemetry, "fedtrain_baseline_metric").values()) == {0.95, 0.5}
+    assert values(telemetry, "fedtrain_result_caveat") == {
+        "caveat=missing_evaluators": int(result == "Best"),
+        "caveat=missing_updates": 0,
+        "caveat=worse_than_initial": 1,
+        "caveat=not_compared": 0,
+    }
+
+
+def test_the_result_does_not_blink_while_the_newest_model_awaits_its_scores(telemetry):
+    training = start_flawed(result="Last").in_round(3).training
+    telemetry.set_training(KEY, TrainingSnapshot.from_training(training, ()))
+    assert values(telemetry, "fedtrain_global_model_round") == {"": 2}
+    assert values(telemetry, "fedtrain_result_round") == {"": 1}
+    assert values(telemetry, "fedtrain_result_metric") == {"metric=accuracy": 0.6}

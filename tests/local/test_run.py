@@ -13,10 +13,10 @@ from safetensors import numpy as safetensors
 
 from fedoperator.api.round import FederatedRound, RoundSpec
 from fedoperator.api.round_status import RoundStatus
-from fedoperator.api.status import TrainingStatus
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.definitions import TRAINING_METRICS
 from fedoperator.controller.metrics.registry import OperatorMetrics
+from fedoperator.runtime.run_directory import RunDir
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -171,11 +171,9 @@ def test_the_records_of_a_real_run_give_all_metrics(undisturbed: Any) -> None:
         )
         for one in undisturbed.records[-2:]
     ]
-    status = TrainingStatus.model_validate(undisturbed.status)
+    training = RunDir(undisturbed.out).read_training()
     telemetry = OperatorMetrics()
-    telemetry.set_training(
-        ("here", "linear"), TrainingSnapshot(status=status, rounds=3, records=tuple(records))
-    )
+    telemetry.set_training(("here", "linear"), TrainingSnapshot.from_training(training, records))
     shown = set(re.findall(r"^(fedtrain_\w+)\{.*training=", telemetry.render().decode(), re.M))
     wanted = (name for name in TRAINING_METRICS if not re.search("^task_|_end_|baseline_", name))
     assert {f"fedtrain_{name}" for name in wanted} - shown == {

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import cached_property
 from typing import Self, get_args
 
 from prometheus_client.core import GaugeMetricFamily
@@ -26,7 +27,9 @@ from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING
 from fedoperator.controller.work_queue import Key
 from fedoperator.rounds.observed import DOWNLOADING, UPLOADING
 from fedoperator.rounds.participants import quarantine
+from fedoperator.tracking.caveat_counts import count_caveats
 from fedoperator.verdicts import guarantee, main_metric
+from fedoperator.verdicts.result import find_headline
 from fedtrain.contract import BUDGET_SPENT
 
 MAX_REASONS = 20
@@ -39,11 +42,12 @@ Sample = tuple[str, tuple[str, ...], float]
 """A metric's name without the prefix, its labels besides TRAINING_LABELS, and its value."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class TrainingSnapshot:
     """A training as last reconciled: its status, spec.rounds unless the spec is invalid, and the
     few FederatedRounds that were read, in order. `activity` is newer than that in the status, and
-    has all tasks. `budget` and `second_total` are epsilons after all rounds."""
+    has all tasks. `budget` and `second_total` are epsilons after all rounds. `training` is None if
+    it cannot be reconciled."""
 
     status: TrainingStatus
     rounds: int | None = None
@@ -51,6 +55,7 @@ class TrainingSnapshot:
     activity: Activity | None = None
     budget: float | None = None
     second_total: float | None = None
+    training: Training | None = None
 
     @classmethod
     def from_training(
@@ -64,7 +69,14 @@ class TrainingSnapshot:
             activity=activity,
             budget=None if spec.budget is None else spec.budget.epsilon,
             second_total=_plan_second_total(training),
+            training=training,
         )
+
+    @cached_property
+    def result_samples(self) -> list[Sample]:
+        """Computed by the first scrape, because judging the baselines of many participants takes a
+        while, and most snapshots of a running training are never scraped."""
+        return list(_result_samples(self.training, self.records)) if self.training else []
 
 
 def _plan_second_total(training: Training) -> float | None:
@@ -122,6 +134,7 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield "global_metric_from_counts", (metric,), float(metric in status.from_counts)
     if status.evaluated_round is not None:
         yield "global_metric_round", (), status.evaluated_round
+    yield from snapshot.result_samples
     for past in status.evaluations or ():
         for metric, value in past.metrics.items():
             yield "global_metric_by_round", (metric, str(past.round)), value
@@ -151,14 +164,38 @@ def _find_main_metric(status: TrainingStatus) -> str:
     return next(iter(main_metric.rank([status.baselines.mean.initial])), "")
 
 
-def _baseline_samples(baselines: Baselines, main: str) -> Iterator[Sample]:
+def _result_samples(training: Training, rounds: Sequence[FederatedRound]) -> Iterator[Sample]:
+    scores = find_headline(training, rounds)
+    if scores is None:
+        return
+    yield "result_round", (), scores.round
+    for metric, value in scores.metrics.items():
+        yield "result_metric", (metric,), value
+    for caveat, count in count_caveats(scores).items():
+        yield "result_caveat", (caveat,), count
+    baselines, stored = scores.baselines, training.status.baselines
+    if baselines is None and stored is not None and not stored.mean.together:
+        baselines = stored  # only the initial model has been scored
+    named = scores.metrics
+    if baselines is not None:
+        yield from _total_samples("result_baseline_metric", baselines)
+        named = named or baselines.mean.initial
+    for main in main_metric.rank([named], training.spec)[:1]:
+        yield "result_main_metric", (main,), 1.0
+
+
+def _total_samples(family: str, baselines: Baselines) -> Iterator[Sample]:
     for metric in {name for model in COLUMNS for name in getattr(baselines.mean, model)}:
         is_counted = baselines.has_totals(metric)
         scores = baselines.from_counts if is_counted else baselines.mean
         total = "over all records" if is_counted else "mean over participants"
         for model in COLUMNS:
             if (value := getattr(scores, model).get(metric)) is not None:
-                yield "baseline_metric", (model, metric, total), value
+                yield family, (model, metric, total), value
+
+
+def _baseline_samples(baselines: Baselines, main: str) -> Iterator[Sample]:
+    yield from _total_samples("baseline_metric", baselines)
     for row in baselines.participants:
         for model in COLUMNS:
             if (value := getattr(row, model).get(main)) is not None:

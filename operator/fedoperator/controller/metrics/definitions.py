@@ -46,6 +46,31 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
     "training_started_timestamp_seconds": MetricDefinition(
         _TRAINING, "Time of the operator's first reconciliation of the training."
     ),
+    "result_round": MetricDefinition(
+        _TRAINING,
+        "Round of the result, which is the model that the training delivers. While rounds continue"
+        " and that has no scores, the last evaluated model takes its place.",
+    ),
+    "result_metric": MetricDefinition(
+        _TRAINING,
+        "Metric of the result: a mean over participants, unless it comes from counts.",
+        ("metric",),
+    ),
+    "result_main_metric": MetricDefinition(
+        _TRAINING, "1 for the result's metric that `kubectl get` shows.", ("metric",)
+    ),
+    "result_caveat": MetricDefinition(
+        _TRAINING,
+        "Participants that did not score the result (`missing_evaluators`) or have no update in it"
+        " (`missing_updates`), and 1 if it is known to be `worse_than_initial` or was"
+        " `not_compared` with an earlier best round.",
+        ("caveat",),
+    ),
+    "result_baseline_metric": MetricDefinition(
+        _TRAINING,
+        "Like `fedtrain_baseline_metric`, but together is the result.",
+        ("model", "metric", "total"),
+    ),
     "global_model_round": MetricDefinition(_TRAINING, "Round of the newest global model."),
     "global_metric": MetricDefinition(
         _TRAINING,
@@ -68,7 +93,7 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
         ("metric", "round"),
     ),
     "training_main_metric": MetricDefinition(
-        _TRAINING, "1 for the metric that `kubectl get` shows as the score.", ("metric",)
+        _TRAINING, "1 for the metric in status.score.", ("metric",)
     ),
     "baseline_metric": MetricDefinition(
         _TRAINING,
