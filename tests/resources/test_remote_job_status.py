@@ -2,6 +2,8 @@
 remote Job.
 """
 
+import json
+import math
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -87,3 +89,9 @@ def test_a_site_runs_its_task_although_a_queue_has_suspended_the_job():
     workload = job_status.read_job(job)
     assert workload is not None
     assert (workload.state, workload.queued, workload.problem) == ("Ready", False, None)
+
+
+def test_a_job_carries_a_score_that_is_not_finite_in_valid_json():
+    job = a_remote_job(Progress(state="Succeeded", result={"metrics": {"loss": math.nan}}))
+    stored = json.loads(json.dumps(job, allow_nan=False))
+    assert math.isnan(job_status.read_job(stored).result["metrics"]["loss"])

@@ -15,11 +15,14 @@ from safetensors.numpy import load_file
 from benchmarks.harness.coordinator import PATHS, coordinating, until
 from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.ledger.location import Location
 from fedoperator.sites.records.results import final_models
 from fedtrain.privacy import ledger
 from tests.support.releases import LATEST, RELEASES, unpack_release
 from tests.support.sealing_commands import ABOUT, command
+from tests.support.sites import owner_page
 from tests.support.sites.agent import FORGES, HURRIED, Agent
 from tests.support.sites.http_proxy import http_proxy
 from tests.support.tiers import for_release
@@ -37,6 +40,18 @@ from fedtrain import rounds
 model = {"w": np.zeros(20_000, np.float32)}
 for rnd in rounds(model):
     model["w"] += np.linspace(0, 1, 20_000, dtype=np.float32)
+    rnd.submit(samples=10)
+"""
+NAN_SCRIPT = f"""\
+import sys
+
+sys.path[:0] = {PATHS.split(os.pathsep)!r}
+import numpy as np
+from fedtrain import rounds
+
+model = dict(w=np.zeros(20_000, np.float32))
+for rnd in rounds(model, evaluate=lambda _: dict(accuracy=np.inf, loss=0.5, samples=9)):
+    model["w"] += 1
     rnd.submit(samples=10)
 """
 PRIVATE_SCRIPT = """\
@@ -147,6 +162,35 @@ def test_a_training_runs_to_its_end(agent: str, gateway: str, tmp_path: Path) ->
         assert "cannot patch" not in said
         (result,) = stored
         np.testing.assert_array_equal(load_file(result / "model.safetensors")["w"], weights)
+
+
+@pytest.mark.parametrize(
+    ("agent", "gateway"),
+    [
+        (TODAY, TODAY),
+        pytest.param(LATEST, TODAY, marks=for_release),
+        pytest.param(TODAY, LATEST, marks=for_release),
+    ],
+)
+def test_a_score_that_is_not_finite_arrives(agent: str, gateway: str, tmp_path: Path) -> None:
+    """Both have today's library. North reports through the gateway, and south through the hub."""
+    spec = {
+        "rounds": 1,
+        "evaluation": {},
+        "pods": "Resident",
+        "participants": [{"name": "north", "site": "north"}, {"name": "south"}],
+        "trainer": {"image": "none", "command": ["env", sys.executable, "train.py"]},
+    }
+    said = train(tmp_path, agent, gateway, script=NAN_SCRIPT, **spec)
+    status, site = RunDir(tmp_path / "out").read_training().status, tmp_path / "north"
+    assert status.metrics == {"loss": 0.5}
+    if gateway == TODAY:
+        assert status.coverage[-1].reasons == {"north": "NotFinite", "south": "NotFinite"}
+    assert ("not scored by 2 evaluators" in said) == (agent == gateway)
+    assert len(final_models.list_results(site)) == 1
+    logged = [entry.get("metrics") for entry in audit_log.read_entries(site)]
+    assert {"accuracy": "nan", "loss": 0.5} in logged
+    assert "accuracy nan" in owner_page.read_text(owner_page.write_file(site))
 
 
 @pytest.mark.release

@@ -80,6 +80,8 @@ def _describe_gains(path: Path) -> _Fields:
         return
     if choice := describe_choice(result.round, result.last_round):
         yield "Model", choice
+    for text in result.list_caveats():
+        yield "Caveat", text
     for name, own in result.figures.items():
         if found := own.judge(result.criterion):
             yield "Verdict", f"for {name}, {gain_text.describe(found)}"

@@ -124,8 +124,9 @@ class Announcement:
         if self.model is not None and self.model.card.metric is None:
             card = document["model"]["card"]
             del card["metric"], card["less_is_better"]
-        if self.model is not None and self.model.card.checked is None:
-            del document["model"]["card"]["checked"]
+        for key in ("checked", "missing_evaluators", "missing_updates"):
+            if self.model is not None and getattr(self.model.card, key) is None:
+                del document["model"]["card"][key]
         if self.model is not None and self.model.last_folder is None:
             del document["model"]["last_folder"]
         return document | ({"requests": self.requests} if self.requests else {})
@@ -169,6 +170,7 @@ def _describe_final_model(training: Training) -> FinalModel | None:
     if result is None or last is None:
         return None
     model, goal = result.model, main_metric.find_own(spec)
+    unscored = result.coverage.missing if result.coverage else 0
     card = CardFacts(
         base_hub=base.hub if base else None,
         base_commit=base.commit if base else None,
@@ -178,6 +180,8 @@ def _describe_final_model(training: Training) -> FinalModel | None:
         metric=goal.metric if goal else None,
         less_is_better=goal.less_is_better if goal else None,
         checked=min(memorization.count_checked(training, model.round), len(spec.by_name)) or None,
+        missing_evaluators=unscored or None,
+        missing_updates=len(result.absent) or None,
     )
     return FinalModel(
         round=model.round,

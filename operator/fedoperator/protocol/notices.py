@@ -54,6 +54,8 @@ class CardFacts(Message):
         metric, less_is_better: The name (free text) and direction of the metric in `spec.stop` or
             `spec.keep`.
         checked: How many participants have checked whether the model repeats their records.
+        missing_evaluators: How many evaluators did not score the model.
+        missing_updates: How many participants have no update in it.
     """
 
     base_hub: Annotated[str, Field(pattern=f"^({_HUB_PART}/)?{_HUB_PART}$")] | None = None
@@ -64,6 +66,8 @@ class CardFacts(Message):
     metric: _Text | None = None
     less_is_better: StrictBool | None = None
     checked: Annotated[StrictInt, Field(ge=1, le=10**6)] | None = None
+    missing_evaluators: Count | None = None
+    missing_updates: Count | None = None
 
     def is_omitted(self, key: str, value: object) -> bool:
         return value is None

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import math
 from dataclasses import replace
 from pathlib import Path
 
@@ -72,6 +73,15 @@ def test_they_stay_with_a_budget_and_unless_a_filter_names_them(
     assert output.sizes == ({file: len(FILES[file])} if leaves else {})
     assert entry["bytes"] == len(output.receipt) + leaves * len(FILES[file])
     assert (hashlib.sha256(FILES[file].encode()).hexdigest() in json.dumps(entry)) == leaves
+
+
+@pytest.mark.parametrize("allowed", [None, ["broken"], ["loss"], []])
+def test_a_filter_holds_back_that_a_score_is_not_finite(tmp_path: Path, allowed) -> None:
+    work = offer(role=Role.EVALUATE, budget=None)
+    receipt = json.loads(receipt_of(work, 0)) | {"metrics": {"broken": math.nan, "loss": 1.0}}
+    (tmp_path / "receipt.json").write_text(json.dumps(receipt))
+    sent = Output.read(tmp_path, tmp_path, work, allowed, counts=False).receipt
+    assert ("broken" in sent) == ("NaN" in sent) == (allowed in (None, ["broken"]))
 
 
 def test_a_file_with_anything_else_does_not_leave(tmp_path: Path) -> None:

@@ -528,6 +528,30 @@ def test_the_result_keeps_the_trainings_own_metric(site: Site) -> None:
     assert (stored.metric, stored.less_is_better) == ("gap", True)
 
 
+@pytest.mark.promise
+@pytest.mark.parametrize(("initial", "last"), [(0.125, 0.0625), (0.5, 0.75)])
+def test_caveats_are_counts_and_the_sites_own_scores_of_the_result(site: Site, initial, last):
+    def evaluate(number: int, loss: float) -> None:
+        model = replace(site.model, digest=f"sha256:{number:064}")
+        offer = replace(site.offer, task=replace(site.offer.task, round=number, model=model))
+        site.write_receipt(offer, loss=loss)
+        site.keeper.record_task(offer, site.spec.give)
+
+    evaluate(0, initial)
+    site.take_part()
+    evaluate(3, last)
+    site.hear("Succeeded", notices.CardFacts(missing_evaluators=2, missing_updates=1))
+    site.reports()
+    page = owner_page.read_text(owner_page.write_file(site.folder.root))
+    for text in ("\n".join(site.said), (site.result / "README.md").read_text(), page):
+        assert "not scored by 2 evaluators and has no update from 1 participant" in text
+        assert ("worse than the initial model: loss 0.25 against" in text) == (initial < 0.25)
+    # This is what an export says, which may be passed on.
+    exported = str(final_models.read_result(site.result).origin.to_facts())
+    assert "2 evaluators" in exported
+    assert "worse" not in exported
+
+
 def test_with_a_budget_the_figures_come_from_the_scratch(site: Site) -> None:
     offer = replace(site.offer, task=replace(site.offer.task, budget=BUDGET))
     file = site.folder.scratch("north") / site.coordinator.root.name / "north" / "evaluations.jsonl"

@@ -76,6 +76,7 @@ def _render_outcome(outcome: Outcome) -> Raw:
         join([title, widgets.badge(f"Finished after {pluralize(outcome.round, 'round')}")]),
         outcome.subject and paragraph(outcome.subject),
         outcome.shortfall and paragraph(outcome.shortfall),
+        *map(paragraph, outcome.caveats),
         *(_render_scores(outcome, name, finding) for name, finding in findings.items()),
         markup.note(_MEANING if compared else ""),
         _render_model(outcome),

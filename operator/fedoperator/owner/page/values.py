@@ -201,6 +201,7 @@ class Outcome:
         fetch: The command that copies it from a cluster.
         code: The lines of Python that load it.
         adapted: Where the fine-tuned models are.
+        caveats: What is wrong with the model, as far as a site may know.
         shortfall: What the training lacks although it has succeeded.
         problem: Why the result cannot be read.
     """
@@ -217,6 +218,7 @@ class Outcome:
     fetch: str = ""
     code: str = ""
     adapted: Sequence[str] = ()
+    caveats: Sequence[str] = ()
     shortfall: str = ""
     problem: str = ""
 

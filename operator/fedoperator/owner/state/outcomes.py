@@ -63,6 +63,7 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         uid=escape.line(result.uid),
         round=result.last_round or result.round,
         subject=lines.describe_choice(result.round, result.last_round),
+        caveats=[escape.line(text) for text in result.list_caveats()],
         scores={name: _convert(own) for name, own in result.figures.items()},
         criterion=replace(goal, metric=escape.line(goal.metric)) if goal else None,
         folder=locate(path),

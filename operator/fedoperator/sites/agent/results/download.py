@@ -122,6 +122,11 @@ class ResultDownload:
             size=size,
         )
 
+    def describe_falls(self) -> list[str]:
+        """Lines for the owner, if the site's own scores favor the initial model."""
+        result = self._describe()
+        return final_models.describe_falls(result.figures, result.criterion)
+
     def store_adapted(self, client: GatewayClient, result: Path) -> list[str]:
         """Put the participants' fine-tuned models beside the `result`, and return a line for the
         owner about each. One that cannot be copied stays where it is. Raises RequestCancelled."""
@@ -238,6 +243,8 @@ class ResultDownload:
             hub=notice.card.base_hub,
             commit=notice.card.base_commit,
             system_prompt=notice.card.system_prompt,
+            missing_evaluators=notice.card.missing_evaluators,
+            missing_updates=notice.card.missing_updates,
         )
         return final_models.StoredResult(
             uid=self.uid,

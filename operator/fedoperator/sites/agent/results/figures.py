@@ -20,7 +20,7 @@ from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
 from fedoperator.sites.records import base_cache, nofollow, storage
-from fedoperator.sites.records.results.final_models import Figures
+from fedoperator.sites.records.results.final_models import Figures, describe_falls
 from fedoperator.sites.records.results.history import Entry, FineTuning, Measurements
 from fedoperator.sites.records.results.lines import describe_shortfall
 from fedoperator.verdicts import comparison, gain_text
@@ -238,6 +238,8 @@ def render_section(
         lines += [choice, ""]
     if shortfall := describe_shortfall(entry.reason):
         lines += [shortfall, ""]
+    for fall in describe_falls(figures, goal):
+        lines += [model_card.quote(fall), ""]
     if rows:
         lines += [
             "The site measured these figures on its own data: for the initial model, for that "

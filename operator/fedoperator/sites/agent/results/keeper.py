@@ -254,7 +254,7 @@ class ResultKeeper:
             path, fault = job.run(client, rebuild)
             _record(job, path)
             notes = [f"downloaded it whole, because rebuilding it failed: {fault}"] if fault else []
-            return path, [*notes, *job.store_adapted(client, path)]
+            return path, [*notes, *job.describe_falls(), *job.store_adapted(client, path)]
 
         def on_stored(stored: tuple[Path, list[str]]) -> None:
             path, notes = stored

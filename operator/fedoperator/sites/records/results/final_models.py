@@ -6,6 +6,7 @@ with a single rename, and only the data owner deletes it.
 """
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
 
 import yaml
@@ -15,7 +16,8 @@ from fedoperator.api.base import StatusModel
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
-from fedoperator.verdicts import gain
+from fedoperator.sites.records.results import lines
+from fedoperator.verdicts import gain, main_metric
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import TrainingFacts
@@ -39,9 +41,16 @@ class Origin(StatusModel):
     commit: str | None = None
     system_prompt: str | None = None
     settings: list[str] | None = None
+    missing_evaluators: int | None = None
+    missing_updates: int | None = None
+
+    def describe_gaps(self) -> str:
+        return lines.describe_gaps(self.missing_evaluators, self.missing_updates)
 
     def to_facts(self) -> TrainingFacts:
-        return TrainingFacts(**self.model_dump())
+        facts = self.model_dump(exclude={"missing_evaluators", "missing_updates"})
+        gaps = self.describe_gaps()
+        return TrainingFacts(**facts, verdict=[["Caveat", gaps]] if gaps else [])
 
 
 class Figures(StatusModel):
@@ -56,6 +65,21 @@ class Figures(StatusModel):
 
     def judge(self, own: Criterion | None) -> gain.Gain | None:
         return gain.judge(Measured(**self.model_dump(exclude={"adapted"})), own)
+
+    def find_fall(self, own: Criterion | None) -> gain.Gain | None:
+        """How the final model is behind the initial one by the main metric, if it is."""
+        measured = Measured(initial=self.initial, together=self.together, records=self.records)
+        for name in main_metric.rank(measured.models, own):
+            criterion = main_metric.find_criterion(name, own)
+            if criterion and (found := gain.compare(measured, criterion, "initial")):
+                return found if found.is_behind else None
+        return None
+
+
+def describe_falls(figures: Mapping[str, Figures], goal: Criterion | None) -> list[str]:
+    """A sentence for each of the site's participants that scores the initial model higher."""
+    falls = {name: own.find_fall(goal) for name, own in figures.items()}
+    return [lines.describe_fall(name, fall) for name, fall in falls.items() if fall]
 
 
 class StoredResult(StatusModel):
@@ -84,6 +108,11 @@ class StoredResult(StatusModel):
     @property
     def criterion(self) -> Criterion | None:
         return Criterion(self.metric, bool(self.less_is_better)) if self.metric else None
+
+    def list_caveats(self) -> list[str]:
+        """Sentences on what is wrong with the model, as far as the site may know."""
+        gaps, falls = self.origin.describe_gaps(), describe_falls(self.figures, self.criterion)
+        return [gaps, *falls] if gaps else falls
 
 
 def list_results(root: Path) -> list[Path]:

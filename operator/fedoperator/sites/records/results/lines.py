@@ -3,6 +3,7 @@
 from fedoperator.common.formatting import pluralize
 from fedoperator.protocol import notices
 from fedoperator.protocol.notices import TrainingNotice
+from fedoperator.verdicts.gain import Gain
 from fedtrain.contract import BUDGET_SPENT
 
 OFFLINE = "the coordinator is offline and no training is under way"
@@ -30,6 +31,23 @@ def describe_choice(number: int, last_round: int | None) -> str:
     return f"The final model is that of round {number} of {last_round}, which scored best overall."
 
 
+def describe_gaps(evaluators: int | None, updates: int | None) -> str:
+    """A sentence on how many scores and updates the final model lacks, if any."""
+    gaps = []
+    if evaluators:
+        gaps.append(f"was not scored by {pluralize(evaluators, 'evaluator')}")
+    if updates:
+        gaps.append(f"has no update from {pluralize(updates, 'participant')}")
+    return f"The final model {' and '.join(gaps)}." if gaps else ""
+
+
+def describe_fall(participant: str, fall: Gain) -> str:
+    """A sentence on a result of `Figures.find_fall`. It has a metric's name, so escape it."""
+    values = f"{fall.criterion.metric} {fall.together:.4g} against {fall.other:.4g}"
+    doubt = "" if fall.is_worse else ", which may be chance"
+    return f"For {participant}, the final model is worse than the initial model: {values}{doubt}."
+
+
 def format_phase(notice: TrainingNotice) -> str:
     """Announce a phase in which nothing of the training runs."""
     name, number = notice.name, notice.round
@@ -46,6 +64,8 @@ def format_phase(notice: TrainingNotice) -> str:
         rounds = pluralize(result.last_round or result.round, "round")
         line = f"{name} has succeeded after {rounds}{but}"
         choice = describe_choice(result.round, result.last_round)
-        return f"{line}. {choice}" if choice else line
+        gaps = describe_gaps(result.card.missing_evaluators, result.card.missing_updates)
+        remarks = f"{choice} {gaps}".strip()
+        return f"{line}. {remarks}" if remarks else line
     why = _WITHHELD.get(notice.withheld, "the coordinator offers no final model")
     return f"{name} has succeeded{but}; {why}"
