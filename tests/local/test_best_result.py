@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -63,7 +64,7 @@ def test_the_summaries_have_the_best_model_and_its_score(best, digest, capsys):
         assert "accuracy 0.9" in first
         assert "/global/2/" in model
         assert named == f"digest: {digest}"
-        assert "the last model (round 7)" in summary
+        assert re.search(r"north +0.3 +0.9", summary)
         assert "was better" not in summary
 
 

@@ -134,9 +134,10 @@ def test_the_end_of_a_block_is_announced_once() -> None:
 
 
 def test_a_round_has_one_metric() -> None:
-    record = a_cluster(rounds=1).run_to_end().round(1)
+    cluster = a_cluster(rounds=1).run_to_end()
+    record, spec = cluster.round(1), cluster.training.spec
     metrics = {"accuracy": 0.5, "loss": 2.0, "perplexity": 7.4}
-    line = console.format_round(record.with_status(metrics=metrics, score="loss=2"), 1)
+    line = console.format_round(record.with_status(metrics=metrics, score="loss=2"), spec)
     assert [name for name in metrics if name in line] == ["loss"]
 
 

@@ -243,7 +243,7 @@ def test_commands_and_metrics_show_an_abandoned_round():
     cluster = abandon(a_cluster(**sealed()), 2)
     training, records = cluster.training, list(cluster.rounds.values())
     assert console.is_round_complete(cluster.round(2))
-    assert "SetChanged" in console.format_round(cluster.round(2), 3)
+    assert "SetChanged" in console.format_round(cluster.round(2), cluster.training.spec)
     assert "SetChanged" in " ".join(describe.summarize(training, records, "", "digits", False))
     assert list(describe.list_dropouts(records)) == []
     telemetry = OperatorMetrics()

@@ -20,13 +20,16 @@ def test_the_metrics_of_an_earlier_model_do_not_pass_for_the_result(is_missed):
         cluster.settle()
     training = cluster.run_to_end().training
     assert console.format_success(training) == (
-        "Succeeded: 2 rounds published; the last model was not evaluated by north (Late)  "
-        "accuracy 0.1 (round 1)"
+        "Succeeded: 2 rounds published; the last model was not evaluated by north (Late)"
         if is_missed
         else "Succeeded: 2 rounds published  accuracy 0.2"
     )
-    assert ("not evaluated by north" in console.format_round(cluster.round(2), 2)) == is_missed
-    assert ("round 1, so not for the latest model" in page.render(training, [])) == is_missed
+    assert (
+        "not evaluated by north" in console.format_round(cluster.round(2), cluster.training.spec)
+    ) == is_missed
+    assert (
+        "No evaluation reported a score for this model" in page.render(training, [])
+    ) == is_missed
 
 
 def test_a_late_participant_is_called_late_once(capsys):

@@ -78,7 +78,7 @@ def test_a_participant_that_loses_too_many_rounds_in_a_row_is_quarantined_and_re
 
 def test_the_line_of_the_round_and_the_series_say_who_is_out():
     cluster = in_quarantine()
-    line = console.format_round(cluster.round(), 9)
+    line = console.format_round(cluster.round(), cluster.training.spec)
     assert "quarantined north" in line
     assert "without north" not in line
     telemetry = OperatorMetrics()

@@ -135,5 +135,7 @@ def test_a_mean_without_samples_is_called_unweighted(
         for task in tasks:
             cluster.succeed(task, **({"samples": samples} if task.role is Role.EVALUATE else {}))
         cluster.settle()
-    assert ("unweighted" in console.format_round(cluster.round(3), 3)) == is_unweighted
+    assert (
+        "unweighted" in console.format_round(cluster.round(3), cluster.training.spec)
+    ) == is_unweighted
     assert sum(event.reason == "MeanUnweighted" for event in cluster.events) == warnings

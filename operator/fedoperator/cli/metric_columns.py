@@ -8,13 +8,14 @@ from fedoperator.common import escape
 from fedoperator.common.formatting import pluralize
 from fedoperator.rounds.scores.totals import Totals, describe_series
 from fedoperator.verdicts import main_metric
-from fedoperator.verdicts.result import focus_on_result
+from fedoperator.verdicts.result import find_headline
 from fedtrain.contract import MEMORIZATION_METRICS
 
 
 def choose(training: Training, records: Collection[FederatedRound], *, show_all: bool) -> list[str]:
     """The main metric and the loss, or all metrics by importance."""
-    models = [focus_on_result(training).status.metrics, *(one.status.metrics for one in records)]
+    scores = find_headline(training, records)
+    models = [scores.metrics if scores else {}, *(one.status.metrics for one in records)]
     ranked = main_metric.rank(models, training.spec)
     if show_all:
         return [*ranked, *sorted(_list_others(records, ranked))]

@@ -13,6 +13,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.resources import volumes
 from fedoperator.runtime import local_figures
 from fedoperator.verdicts import result
+from fedoperator.verdicts.caveats import list_caveats
 
 RoundChoice = int | Literal["best"] | None
 """The value of --round, which is None for the training's result."""
@@ -33,10 +34,9 @@ class StoredModel:
     may_be_pruned: bool = False
 
 
-def locate_global(found: Source, choice: RoundChoice) -> StoredModel:
-    """The global model of a round, by default the training's result. Raises UsageError."""
-    training = found.get_training()
-    return locate_model(found, training, select_model(found, training, choice))
+def list_warnings(scores: result.ModelScores) -> list[str]:
+    """What is wrong with a model that a command delivers. The lines must be escaped."""
+    return [f"warning: this model was {caveat}" for caveat in list_caveats(scores)]
 
 
 def locate_model(found: Source, training: Training, model: GlobalModel) -> StoredModel:

@@ -23,6 +23,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 from fedoperator.resources.labels import TRAINING_LABEL
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.verdicts.result import find_result
 
 if TYPE_CHECKING:
     from fedoperator.client.kube import KubeClient
@@ -232,3 +233,15 @@ def is_run_dir(name: str) -> bool:
         return Path(name, "training.yaml").is_file()
     except (OSError, ValueError):  # `name` is not a possible file name
         return False
+
+
+def read_result_round(
+    source: Source, training: Training, number: int | None = None
+) -> list[FederatedRound]:
+    """The round that completes the scores of the result, or of the model of the round `number`.
+    The list is empty if spec.history has deleted it."""
+    if number is None:
+        result = find_result(training)
+        number = result.round if result else 0
+    record = source.get_round(training, number)
+    return [record] if record else []

@@ -16,7 +16,7 @@ from fedoperator.api import status_text
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.site import ConsentState
-from fedoperator.api.training import Training
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, join_first, seconds_between
 from fedoperator.report import (
@@ -24,6 +24,7 @@ from fedoperator.report import (
     baselines_table,
     closing_advice,
     closing_table,
+    result_text,
     scores_table,
 )
 from fedoperator.report.sites_table import SiteView
@@ -34,8 +35,16 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import blockers
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts import comparison, gain, gain_text, guarantee, main_metric, memorization
-from fedoperator.verdicts.result import find_result, focus_on_result
+from fedoperator.verdicts import (
+    comparison,
+    coverage,
+    gain,
+    gain_text,
+    guarantee,
+    main_metric,
+    memorization,
+)
+from fedoperator.verdicts.result import find_headline, find_result
 from fedtrain.contract import (
     ANSWERS_FOLDER,
     Role,
@@ -208,8 +217,7 @@ class LiveConsole(Console):
         begun = sum((task.step or 0) / task.total for task in steps if task.total)
         part = min(1.0, (counts.reported + begun) / counts.invited) if counts.invited else 0.0
         done = published if published >= status.round else published + part * 0.9
-        metric = status_text.read_score_metric(status.score)
-        details = [Totals.from_training(training).annotate(status.score, metric)]
+        details = [_format_headline(training)]
         if status.epsilon:
             details.append(guarantee.judge_training(training).annotate(f"epsilon {status.epsilon}"))
         position = f"round {status.round}/{spec.rounds}"
@@ -267,22 +275,39 @@ def is_round_complete(record: FederatedRound | None) -> bool:
     return not is_adding and not any(task.is_open for task in record.status.evaluation)
 
 
-def format_round(record: FederatedRound, rounds: int) -> str:
+def format_round(record: FederatedRound, spec: TrainingSpec) -> str:
     """A finished round in one line: `round 3/10  accepted 3/3  accuracy 0.943  6.1 s`."""
     status, number = record.status, record.spec.round
     if status.abandoned is not None:
-        return f"round {number}/{rounds}  abandoned ({status.abandoned.reason})"
+        return f"round {number}/{spec.rounds}  abandoned ({status.abandoned.reason})"
     tasks = status.participants
     missing = [f"{p.name} ({p.reason or p.state})" for p in tasks if p.state != "Accepted"]
     excluded = list(quarantine.list_excluded(record))
     return _join(
-        f"round {number}/{rounds}  accepted {len(tasks) - len(missing)}/{len(tasks)}",
+        f"round {number}/{spec.rounds}  accepted {len(tasks) - len(missing)}/{len(tasks)}",
         _format_score(status),
         f"without {join_first(missing, 5)}" if missing else "",
-        evaluation.describe_missed(status.evaluation),
+        _format_unscored(spec, record),
         f"quarantined {join_first(excluded, 5)}" if excluded else "",
         _format_elapsed(status.started_at, status.published_at),
     )
+
+
+def _format_unscored(spec: TrainingSpec, record: FederatedRound) -> str:
+    if not evaluation.is_over(record.status):
+        return ""
+    missing = coverage.name_missing(coverage.measure(spec, record))
+    return f"not evaluated by {missing}" if missing else ""
+
+
+def _format_headline(training: Training) -> str:
+    """The main score of the result so far, for the progress bar."""
+    # Judging the baselines of a large training would take too long for every frame.
+    scores = find_headline(training.replace(status=training.status.replace(baselines=None)))
+    if scores is None or not scores.metrics:
+        return ""
+    totals = _keep_main(Totals.from_scores(scores), training.status.score)
+    return totals.format(equals="=") + result_text.note_round(training, scores)
 
 
 def _format_score(status: RoundStatus) -> str:
@@ -302,12 +327,15 @@ def _keep_main(totals: Totals, score: str) -> Totals:
 
 def format_success(training: Training, record: FederatedRound | None = None) -> str:
     """The outcome, with all of the result's metrics unless a table of baselines follows."""
-    status, focused = training.status, focus_on_result(training)
-    totals = Totals.from_training(focused, [record] if record else [])
-    totals = _keep_main(totals, status.score) if training.spec.baselines else totals
-    metrics = totals.format() + focused.status.metrics_note
+    status, result = training.status, find_result(training, [record] if record else [])
     success = status_text.read_success(status)
-    return _join(f"{success.outcome}: {success.details}", metrics)
+    outcome = f"{success.outcome}: {success.details}"
+    if result is None:
+        return _join(outcome)
+    totals = Totals.from_scores(result)
+    totals = _keep_main(totals, status.score) if training.spec.baselines else totals
+    caveats = result_text.list_further_caveats(training, result)
+    return _join("; ".join([outcome, *caveats]), totals.format())
 
 
 def format_result(
@@ -332,7 +360,7 @@ def format_result(
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
         location.append(f"metrics and errors stay private; read them in {files}")
     scores = scores_table.format_lines(scores_table.tabulate(training, [record]))
-    baselines = own or format_closing(training)
+    baselines = own or format_closing(training, [record] if record else [])
     caveats = guarantee.judge_training(training).explain()
     repeats = memorization.format_lines(training, record)
     return "\n".join([summary, *location, *places, *baselines, *scores, *caveats, *repeats])
@@ -391,27 +419,16 @@ def format_hints(training: Training, name: str) -> list[str]:
     return hints
 
 
-def describe_compared_model(training: Training) -> list[str]:
-    """A sentence to put before the baselines, unless they are about the result."""
-    baselines, result = training.status.baselines, training.status.result
-    if baselines is None or result is None or baselines.round in (None, 0, result.round):
-        return []
-    compared = f"the last model (round {baselines.round})"
-    return [f"The comparison below is for {compared}, not for the result (round {result.round})."]
-
-
-def format_closing(training: Training) -> list[str]:
-    """status.baselines in short: one metric, and the verdict."""
-    rows, gains = (
-        gain.list_measured(training.status.baselines),
-        gain.judge_baselines(training.spec, training.status.baselines),
-    )
+def format_closing(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
+    """The result's baselines in short: one metric, and the verdict."""
+    baselines = baselines_table.select(training, records)
+    rows, gains = gain.list_measured(baselines), gain.judge_baselines(training.spec, baselines)
     if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
-        return [*describe_compared_model(training), *format_baselines(training)]
+        return format_baselines(training, records)
     table = closing_table.format_table(rows, baselines_table.list_columns(training), gains, metric)
-    notes = map(escape.line, baselines_table.list_caveats(training, baselines_table.TERMINAL_ROWS))
+    notes = baselines_table.list_caveats(training, baselines, baselines_table.TERMINAL_ROWS)
     verdict = closing_table.format_verdict(gains, metric)
-    return [*describe_compared_model(training), *table, *notes, *verdict]
+    return [*table, *map(escape.line, notes), *verdict]
 
 
 def format_closing_figures(
@@ -499,10 +516,12 @@ def _format_elapsed(start: datetime | None, end: datetime | None) -> str:
     return "" if seconds is None else f"{seconds:.1f} s"
 
 
-def format_baselines(training: Training) -> list[str]:
-    table = baselines_table.tabulate(training, baselines_table.TERMINAL_ROWS)
+def format_baselines(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
+    table = baselines_table.tabulate(training, baselines_table.TERMINAL_ROWS, records)
     if table is None:
         return []
     lines = align_columns(table.headers, table.rows) if table.rows else []
-    verdicts = format_gains(gain.judge_baselines(training.spec, training.status.baselines))
+    verdicts = format_gains(
+        gain.judge_baselines(training.spec, baselines_table.select(training, records))
+    )
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]

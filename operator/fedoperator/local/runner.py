@@ -53,7 +53,7 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
 from fedoperator.verdicts import by_label
-from fedoperator.verdicts.result import focus_on_result
+from fedoperator.verdicts.result import find_result
 from fedtrain.contract import OUTPUT_RECEIPT_FILE, Role
 
 RESUME_HINT = "rerun the same command to resume"
@@ -394,7 +394,7 @@ class Runner:
             before = self._get_round(number)
             self._rounds[number] = self._run_dir.write_round(record, self._training)
             if console.is_round_complete(record) and not console.is_round_complete(before):
-                self._console.info(console.format_round(record, self._training.spec.rounds))
+                self._console.info(console.format_round(record, self._training.spec))
         if plan.status != self._training.status:
             if plan.status.global_model != self._training.status.global_model:
                 self._blocked_since = None
@@ -439,7 +439,8 @@ class Runner:
         if status.phase == "Succeeded":
             self._console.close()
             training, folder = self._training, self._run_dir
-            record = self._get_round(status.result.round if status.result else status.round)
+            delivered = find_result(training)
+            record = self._get_round(delivered.round) if delivered else None
             own = console.format_local_figures(training, folder, is_short=True)
             places = console.format_answers(training, folder)
             if status.output is not None:
@@ -447,7 +448,7 @@ class Runner:
                 places.append(_describe_output(training, volume / status.output.path))
             places += console.format_hints(training, shlex.quote(console.format_path(folder.root)))
             result = console.format_result(training, folder.exchange, record, own, places)
-            label_scores = focus_on_result(training).status.label_scores
+            label_scores = delivered.label_scores if delivered else None
             if untested := by_label.describe_untested(label_scores):
                 self._console.warn(f"warning: {untested}")
             self._console.print_result(result)

@@ -11,7 +11,7 @@ from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.client.training_reader import Source
+from fedoperator.client.training_reader import Source, read_result_round
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_seconds
 from fedoperator.local import console
@@ -19,10 +19,11 @@ from fedoperator.notebook import html
 from fedoperator.notebook import model as models
 from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
-from fedoperator.report import activity
+from fedoperator.report import activity, baselines_table, result_text
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import gain, gain_text, guarantee, memorization
-from fedoperator.verdicts.result import Result, find_result, focus_on_result
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import Result, find_result
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -77,7 +78,14 @@ class Run(abc.ABC):
     @property
     def result(self) -> Result | None:
         """The `round` and `metrics` of the model that `model()` loads, or None if there is none."""
-        return find_result(self._get_training())
+        training = self._get_training()
+        return find_result(training, read_result_round(self._source, training))
+
+    @property
+    def caveats(self) -> list[str]:
+        """What is wrong with the result, such as `not evaluated by south (Late)`."""
+        result = self.result
+        return list_caveats(result) if result else []
 
     def wait(self) -> Self:
         """Block until the training ends and return this run. Raises `Failed` unless it succeeds."""
@@ -165,7 +173,7 @@ class Run(abc.ABC):
         caveats = guarantee.judge_training(training).explain()
         rounds = table(self.name, training.status, self.rounds)
         now = self._render_activity(training)
-        notes = [*_describe_result(training), *caveats, *console.describe_compared_model(training)]
+        notes = [*_describe_result(training, read_result_round(self._source, training)), *caveats]
         return rounds + now + html.paragraphs(notes) + self._render_verdicts(training)
 
     def _render_activity(self, training: Training) -> str:
@@ -181,16 +189,18 @@ class Run(abc.ABC):
         return tasks + html.paragraphs(filter(None, [view.note]))
 
     def _render_verdicts(self, training: Training) -> str:
-        return render_gains(gain.judge_baselines(training.spec, training.status.baselines))
+        baselines = baselines_table.select(training, read_result_round(self._source, training))
+        return render_gains(gain.judge_baselines(training.spec, baselines))
 
 
-def _describe_result(training: Training) -> list[str]:
-    result = find_result(training)
+def _describe_result(training: Training, records: Sequence[FederatedRound]) -> list[str]:
+    result = find_result(training, records)
     if result is None or training.status.phase != "Succeeded":
         return []
     sentence = f"The result is the model of round {result.round}"
     if result.metrics:
-        sentence += f": {Totals.from_training(focus_on_result(training)).format(', ')}"
+        sentence += f": {Totals.from_scores(result).format(', ')}"
+    sentence = "; ".join([sentence, *result_text.list_further_caveats(training, result)])
     if check := memorization.describe_check(result.metrics, result.truncated):
         return [f"{sentence}.", f"Memorization: {check}"]
     return [f"{sentence}."]

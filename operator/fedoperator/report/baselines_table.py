@@ -1,12 +1,15 @@
-"""Lays out status.baselines as a table, for `fedtrain run`, `fedtrain describe` and the report."""
+"""Lays out the result's baselines as a table, for the terminal and the report."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines, Scores
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.rounds.scores import totals
+from fedoperator.rounds.scores.baselines import compare
 from fedoperator.verdicts import comparison
+from fedoperator.verdicts.result import find_headline
 
 TERMINAL_ROWS = 20
 """Number of participants that a terminal lists by name."""
@@ -22,9 +25,26 @@ class BaselinesTable:
     notes: list[str]
 
 
-def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
+def select(training: Training, records: Sequence[FederatedRound] = ()) -> Baselines | None:
+    """The baselines with the result as `together`, or None if its scores are no longer known.
+    Until there is a result with scores, they are those of the last evaluation."""
+    status, scores = training.status, find_headline(training, records)
+    if scores is not None and scores.baselines is not None:
+        return scores.baselines
+    if status.result is None:
+        return status.baselines
+    # Before version 0.8.0, only its round had each participant's scores of a best model.
+    number = status.result.round
+    own = {record.spec.round: record for record in records if record.spec.round == number}
+    completed = compare(training, own, number)
+    return completed.select_round(number) if completed else None
+
+
+def tabulate(
+    training: Training, limit: int = 1000, records: Sequence[FederatedRound] = ()
+) -> BaselinesTable | None:
     """The table, naming up to `limit` participants, or None if there is nothing to show yet."""
-    baselines, spec = training.status.baselines, training.spec
+    baselines, spec = select(training, records), training.spec
     if baselines is None:
         return None
     columns = list_columns(training)
@@ -35,7 +55,7 @@ def tabulate(training: Training, limit: int = 1000) -> BaselinesTable | None:
         for metric in comparison.list_metrics(everyone, columns)
         for row in comparison.list_rows(listed | _find_total(baselines, metric), columns, metric)
     ]
-    notes = [*list_caveats(training, limit), *_explain_gaps(baselines, columns, limit)]
+    notes = [*list_caveats(training, baselines, limit), *_explain_gaps(baselines, columns, limit)]
     if not rows and not notes and baselines.round:
         if spec.budget is not None and spec.evaluator is None:
             notes.append(
@@ -57,10 +77,10 @@ def list_columns(training: Training) -> list[str]:
     return [c for c in COLUMNS if c == "together" or c.capitalize() in training.spec.baselines]
 
 
-def list_caveats(training: Training, limit: int) -> Iterator[str]:
+def list_caveats(training: Training, baselines: Baselines | None, limit: int) -> Iterator[str]:
     """Which results of the first `limit` participants are missing, or not quite comparable."""
     columns = list_columns(training)
-    for row in (training.status.baselines or Baselines()).participants[:limit]:
+    for row in (baselines or Baselines()).participants[:limit]:
         for column in columns:
             if column in row.missing:
                 yield f"{row.name} has no result for {column}: {row.missing[column]}"

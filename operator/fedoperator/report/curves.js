@@ -3,7 +3,7 @@
 const HEIGHT = 230;
 
 function extent(curve) {
-  const known = [...curve.centre, ...(curve.limit ? [0, curve.limit] : [])];
+  const known = [...curve.centre, curve.initial, ...(curve.limit ? [0, curve.limit] : [])];
   for (const ends of [curve.least, curve.greatest]) known.push(...ends.map((e) => e && e[1]));
   const values = known.filter((v) => v !== null);
   const low = Math.min(...values), high = Math.max(...values);
@@ -54,6 +54,9 @@ function drawCurve(figure) {
     put(svg, "line", { x1: left, x2: right, y1: y(curve.limit), y2: y(curve.limit), class: "limit" });
     put(svg, "text", { x: left + 4, y: y(curve.limit) - 4, class: "why" }, `budget: ${curve.limit}`);
   }
+  if (curve.initial !== null) {
+    put(svg, "line", { x1: left, x2: right, y1: y(curve.initial), y2: y(curve.initial), class: "initial" });
+  }
   const at = (values) => values.map((v, n) => (v === null ? null : [x(rounds[n]), y(v)]));
   const ends = curve.least.map((e, n) => e && [x(rounds[n]), y(e[1]), y(curve.greatest[n][1])]);
   // Some rounds measure nothing, and some participants miss rounds. Lines connect the known values;
@@ -71,9 +74,16 @@ function drawCurve(figure) {
   const centre = at(curve.centre);
   put(svg, "path", { d: path(centre.filter(Boolean)), class: "centre" });
   dots(svg, centre, "dot", rounds.length <= 40 ? 2.6 : 2, rounds.length > 40);
+  const result = figure.dataset.curve.startsWith("model-") && centre[rounds.indexOf(found.result)];
+  if (result) {
+    const [cx, cy] = result, side = cx > (left + right) / 2 ? "end" : "";
+    put(svg, "circle", { cx, cy, r: 6, class: "result" });
+    put(svg, "text", { x: cx, y: cy - 10, class: side }, `result: round ${found.result}`);
+  }
   const last = (points) => points.filter(Boolean).pop();
   const texts = named.length ? lines.map(([, points], n) => [named[n], last(points), "name own"]) : [];
   texts.push([curve.centreName, last(centre), "centre-name"]);
+  if (curve.initial !== null) texts.push(["initial", [right, y(curve.initial)], "initial-name"]);
   const shown = texts.filter(([, end]) => end).map(([name, end, kind]) => ({ name: clip(name, (width - right - 20) / 6.8), y: end[1], kind }));
   labels(svg, shown, right + 4, 8, bottom);
   const cursor = put(svg, "line", { y1: 4, y2: bottom, class: "chosen" });

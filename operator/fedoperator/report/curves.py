@@ -45,6 +45,8 @@ class Curve:
     """Number of participants without a line in the plot."""
     limit: float | None = None
     """The privacy budget, which the plot of epsilon marks."""
+    initial: float | None = None
+    """The initial model's score, which the plots of the global model mark."""
 
     @property
     def is_empty(self) -> bool:
@@ -58,21 +60,26 @@ def metric_names(spec: TrainingSpec, records: Sequence[FederatedRound]) -> list[
     return list(dict.fromkeys([*evaluated, *trained]))
 
 
-def metric_curves(spec: TrainingSpec, records: Sequence[FederatedRound]) -> tuple[list[Curve], int]:
+def metric_curves(
+    spec: TrainingSpec,
+    records: Sequence[FederatedRound],
+    initial: Mapping[str, float] | None = None,
+) -> tuple[list[Curve], int]:
     """The non-empty evaluation and training plots, and the number of metrics omitted."""
     names = metric_names(spec, records)
     found = []
     for name in names[:MAX_METRICS]:
         better = direction.describe(spec.less_is_better(name))
         basis = describe_series((Totals.from_round(r.status) for r in records), name)
+        evaluated = build_curve(
+            f"model-{name}",
+            f"{name} of the global model" + (f", {basis}" if basis else ""),
+            f"by round; {better}",
+            ("global model", [finite(r.status.metrics.get(name)) for r in records]),
+            [_metric_values(record.status.evaluation, name) for record in records],
+        )
         found += [
-            build_curve(
-                f"model-{name}",
-                f"{name} of the global model" + (f", {basis}" if basis else ""),
-                f"by round; {better}",
-                ("global model", [finite(r.status.metrics.get(name)) for r in records]),
-                [_metric_values(record.status.evaluation, name) for record in records],
-            ),
+            replace(evaluated, initial=(initial or {}).get(name)),
             build_curve(
                 f"training-{name}",
                 f"{name} in training",

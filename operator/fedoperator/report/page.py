@@ -22,7 +22,6 @@ from fedoperator.report.markup import Raw, element
 from fedoperator.report.page_data import ReportData
 from fedoperator.report.sites_table import SiteView
 from fedoperator.verdicts import by_label
-from fedoperator.verdicts.result import focus_on_result
 
 _SCRIPTS = ("draw.js", "curves.js", "gantt.js", "round.js", "page.js")
 _FEW_PARTICIPANTS = 12
@@ -51,7 +50,7 @@ def render(
         figures = replace(figures, defers_numbers=True)
     steps = next_steps.decide(training, figures.records, sites, is_active=is_active)
     buttons = Raw(forms.render_suspend(live, training)) if live and is_active else None
-    badge = state.render_badge(training, is_active=is_active)
+    badge = state.render_badge(training, figures.result, is_active=is_active)
     parts = list(_list_sections(figures, sites, sites_error, is_active))
     if training.spec.only_evaluates:
         heading, scores = "Scores", sections.render_scores(figures)
@@ -81,9 +80,9 @@ def render(
 
 def _render_answers(figures: ReportData) -> Raw:
     training = figures.training
-    cards = [result.render(training)]
+    cards = [result.render(training, figures.headline)]
     if not training.spec.only_evaluates:
-        cards += [gain.render(focus_on_result(training)), presence.render(figures)]
+        cards += [gain.render(training, figures.records), presence.render(figures)]
     return element("div", *cards, protection.render(training), id="answers")
 
 
@@ -103,7 +102,7 @@ def _list_sections(
     elif sites_error:
         yield "sites", "Sites", widgets.notice(widgets.prose(sites_error), tone="warn")
     is_small = len(training.spec.participants) <= _FEW_PARTICIPANTS
-    label_scores = focus_on_result(training).status.label_scores
+    label_scores = figures.headline.label_scores
     opened = {
         "who": is_small,
         "labels": bool(by_label.describe_untested(label_scores)),
@@ -118,7 +117,7 @@ def _list_sections(
 
 def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
     has_rounds = figures.records and not figures.training.spec.only_evaluates
-    yield "labels", by_label.TITLE, sections.render_labels(focus_on_result(figures.training).status)
+    yield "labels", by_label.TITLE, sections.render_labels(figures)
     if has_rounds and figures.trained:
         yield "who", "Participants", sections.render_participants(figures)
         yield "dropped", "Dropouts and retries", sections.render_dropouts(figures)

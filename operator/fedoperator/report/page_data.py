@@ -12,6 +12,14 @@ from fedoperator.report import curves, dropouts, participants, timing
 from fedoperator.report.curves import Curve
 from fedoperator.report.dropouts import Dropout
 from fedoperator.report.participants import Row
+from fedoperator.verdicts.result import (
+    ModelScores,
+    Result,
+    find_headline,
+    find_initial,
+    find_result,
+    has_result,
+)
 
 MAX_ROUNDS = 1000
 """Maximum number of rounds on the report's page; the page leaves out earlier rounds."""
@@ -28,6 +36,9 @@ class ReportData:
 
     training: Training
     records: tuple[FederatedRound, ...]
+    result: Result | None
+    headline: ModelScores
+    """The scores with which the page leads; empty before there is a model."""
     omitted_rounds: int
     """Number of recorded rounds that the report's page leaves out."""
     score: str
@@ -56,12 +67,15 @@ def collect(training: Training, records: Sequence[FederatedRound]) -> ReportData
     trained = [record for record in shown if record.spec.round]
     spec = training.spec
     names = curves.metric_names(spec, trained)
-    measured, left_out = curves.metric_curves(spec, trained)
+    headline = find_headline(training, ordered) or ModelScores(round=0)
+    measured, left_out = curves.metric_curves(spec, trained, find_initial(training, headline))
     score = names[0] if names else ""
     each = 12 + 2 * len(names)
     return ReportData(
         training=training,
         records=shown,
+        result=find_result(training, ordered),
+        headline=headline,
         omitted_rounds=len(ordered) - len(shown),
         score=score,
         curves=tuple(measured),
@@ -80,6 +94,7 @@ def to_json(figures: ReportData) -> dict[str, Any]:
     return {
         "rounds": [_round_json(record, figures) for record in figures.records],
         "trained": [record.spec.round for record in figures.trained],
+        "result": figures.result.round if figures.result and has_result(figures.training) else None,
         "curves": {one.key: _curve_json(one) for one in everything},
         "strips": [[row.name, row.strip] for row in figures.rows],
         "words": participants.LEGEND,
@@ -97,6 +112,7 @@ def _curve_json(one: Curve) -> dict[str, Any]:
         "greatest": [e and [e.name, e.value] for e in one.maximum],
         "leftOut": one.omitted,
         "limit": one.limit,
+        "initial": one.initial,
     }
 
 

@@ -1,22 +1,51 @@
 """Words which round is a training's result, for the report, `describe`, `diff` and `models`."""
 
+from collections.abc import Sequence
+
+from fedoperator.api import status_text
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.verdicts import better_round, result
+from fedoperator.verdicts.caveats import list_caveats
 
 
-def describe(training: Training) -> str:
-    """`round 2, the best model by accuracy`, and what to know about it; "" without a model."""
-    found, status, ranking = result.find_result(training), training.status, training.spec.ranking
+def describe(
+    training: Training, records: Sequence[FederatedRound] = (), *, beside_message: bool = False
+) -> str:
+    """`round 2, the best model by accuracy`, and what to know about it; "" without a model.
+
+    beside_message: Whether the view also shows the status's message, which has caveats too.
+    """
+    found, status = result.find_result(training, records), training.status
     if found is None:
         return ""
-    which = f"best model by {ranking.metric}" if status.result and ranking else "last model"
+    which = f"best model by {found.chosen_by}" if found.chosen_by else "last model"
     parts = [f"round {found.round}, the {which}" + ("" if status.terminal else " so far")]
     if status.phase == "Failed":
         parts.append("the training has failed")
-    if found.missing_evaluators:
-        parts.append(f"not evaluated by {found.missing_evaluators}")
+    parts += list_further_caveats(training, found) if beside_message else list_caveats(found)
     if (better := better_round.find_better(training)) is not None:
         parts.append(better_round.describe(better))
     if status.terminal and (warning := result.describe_unranked(training)):
         parts.append(warning)
     return "; ".join(parts)
+
+
+def list_further_caveats(training: Training, found: result.Result) -> list[str]:
+    """The caveats that the status's message lacks, as it may if an older version wrote it."""
+    status = training.status
+    if training.spec.only_evaluates:  # its message has its own words for who is missing
+        return []
+    if status.global_model is not None and status_text.read_success(status).absent:
+        # The message begins with those who are absent from the last model.
+        last = result.find_scores(training, status.global_model.round)
+        if found.round == last.round or found.absent == last.absent:
+            found = found.replace(absent=[])
+    return [caveat for caveat in list_caveats(found) if caveat not in status.message]
+
+
+def note_round(training: Training, scores: result.ModelScores) -> str:
+    """` (round 2)` if the scores may not be those of the latest model, or else ""."""
+    status = training.status
+    is_latest = status.global_model is None or status.global_model.round == scores.round
+    return "" if is_latest and status.result is None else f" (round {scores.round})"

@@ -3,9 +3,8 @@
 from collections.abc import Container, Iterator, Sequence
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import TrainingStatus
 from fedoperator.common.formatting import format_bytes, format_ranges
-from fedoperator.report import baselines_table, dropouts, markup, scores_table, timing
+from fedoperator.report import baselines_table, dropouts, markup, result_text, scores_table, timing
 from fedoperator.report.markup import Cell, Code, Exact, Raw
 from fedoperator.report.page_data import MAX_ROUNDS, ReportData
 from fedoperator.verdicts import by_label
@@ -13,7 +12,7 @@ from fedoperator.verdicts import by_label
 
 def render_baselines(figures: ReportData) -> Raw:
     """The table of initial, alone and together as HTML; empty without baselines."""
-    found = baselines_table.tabulate(figures.training)
+    found = baselines_table.tabulate(figures.training, records=figures.records)
     if found is None:
         return Raw()
     headers = [*found.headers[:2], *(f"{head}#" for head in found.headers[2:])]
@@ -31,12 +30,13 @@ def render_scores(figures: ReportData) -> Raw:
     return markup.join([table if found.rows else None, *map(markup.note, found.notes)])
 
 
-def render_labels(status: TrainingStatus) -> Raw:
-    """The scores of each label as HTML; empty if the status has none."""
-    if (scores := status.label_scores) is None:
+def render_labels(figures: ReportData) -> Raw:
+    """The scores of each label as HTML; empty if the result has none."""
+    if (scores := figures.headline.label_scores) is None:
         return Raw()
     name, *numbers = by_label.list_headers(scores)
-    headers, title = [name, *(f"{head}#" for head in numbers)], by_label.TITLE + status.metrics_note
+    headers = [name, *(f"{head}#" for head in numbers)]
+    title = by_label.TITLE + result_text.note_round(figures.training, figures.headline)
     table = markup.table("table-labels", title, headers, by_label.list_rows(scores))
     return markup.join([table, *map(markup.note, by_label.list_notes(scores))])
 

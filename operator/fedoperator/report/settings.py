@@ -8,7 +8,6 @@ from fedoperator.common.formatting import format_bytes, format_duration
 from fedoperator.report import markup, origin, widgets
 from fedoperator.report.markup import Cell, Code, Raw, element
 from fedoperator.report.page_data import ReportData
-from fedoperator.verdicts.result import focus_on_result
 
 _MAX_PARAMETERS = 12
 """Maximum number of entries of spec.parameters that the report's page shows."""
@@ -16,7 +15,7 @@ _MAX_PARAMETERS = 12
 
 def render(figures: ReportData) -> Raw:
     training = figures.training
-    facts = [*_list_models(focus_on_result(training))]
+    facts = [*_list_models(figures)]
     if not training.spec.only_evaluates:
         facts += [
             ("Updates", _describe_updates(figures)),
@@ -25,8 +24,9 @@ def render(figures: ReportData) -> Raw:
     return widgets.facts([*facts, ("Time", _describe_times(training))])
 
 
-def _list_models(training: Training) -> Iterator[tuple[str, Cell]]:
-    model, fetched = training.status.global_model, training.status.base
+def _list_models(figures: ReportData) -> Iterator[tuple[str, Cell]]:
+    training, fetched = figures.training, figures.training.status.base
+    model = figures.result.model if figures.result else None
     if model is None:
         yield "Model", "No global model has been published yet."
     else:

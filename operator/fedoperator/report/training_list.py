@@ -7,6 +7,7 @@ from fedoperator.common.formatting import pluralize, truncate
 from fedoperator.report import forms, markup, shell, widgets
 from fedoperator.report.answers import protection, result, state
 from fedoperator.report.markup import Raw, element
+from fedoperator.verdicts.result import find_result
 
 
 def render(
@@ -44,7 +45,7 @@ def _render_card(training: Training, live: forms.Live) -> Raw:
         ("Protection", ", ".join(protection.list_measures(training)) or "none"),
     ]
     return widgets.card(
-        markup.join([link, state.render_badge(training)], " "),
+        markup.join([link, state.render_badge(training, find_result(training))], " "),
         widgets.facts(facts),
         tone="bad" if is_stuck and status.phase == "Blocked" else "plain",
         key=f"training-{training.name}",

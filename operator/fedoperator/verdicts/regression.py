@@ -34,10 +34,15 @@ def find_fall_of_totals(
     """The same for a model that everybody has scored, but of which only totals are left."""
     if not all(row.initial and not row.missing for row in baselines.participants):
         return None
+    return _judge(spec, Measured(initial=select_initial(baselines, from_counts), together=metrics))
+
+
+def select_initial(baselines: Baselines, from_counts: Collection[str]) -> dict[str, float]:
+    """The initial model's totals: over all records for `from_counts`, and otherwise means."""
     means, counted = baselines.mean.initial, baselines.from_counts.initial
     initial = {name: value for name, value in means.items() if name not in from_counts}
     initial |= {name: value for name, value in counted.items() if name in from_counts}
-    return _judge(spec, Measured(initial=initial, together=metrics))
+    return initial
 
 
 def _judge(spec: TrainingSpec, measured: Measured) -> Fall | None:

@@ -95,7 +95,7 @@ def find_scores(
     """
     spec, status = training.spec, training.status
     record = next((rnd for rnd in rounds if rnd.spec.round == number), None)
-    scores = _read_metrics(status, number, record)
+    scores = read_metrics(status, number, record)
     covered = _find_coverage(training, number, record)
     if covered is not None:
         scores = scores.replace(coverage=covered, missing_evaluators=coverage.name_missing(covered))
@@ -122,9 +122,8 @@ def find_scores(
     )
 
 
-def _read_metrics(
-    status: TrainingStatus, number: int, record: FederatedRound | None
-) -> ModelScores:
+def read_metrics(status: TrainingStatus, number: int, record: FederatedRound | None) -> ModelScores:
+    """Only the totals of `find_scores`, which is quicker for a list of many models."""
     scores = ModelScores(round=number)
     source: object
     if status.result is not None and status.result.round == number:
@@ -173,6 +172,29 @@ def _list_absent(
     if record is not None and record.contributors is not None:
         return sorted(names - record.contributors)
     return None
+
+
+def has_result(training: Training) -> bool:
+    """Whether the result is more than the latest model of a training that has not succeeded."""
+    return training.status.phase == "Succeeded" or training.status.result is not None
+
+
+def find_initial(training: Training, scores: ModelScores) -> dict[str, float]:
+    """The initial model's totals that can be compared with those of `scores`."""
+    baselines = scores.baselines or training.status.baselines
+    if baselines is None or training.spec.only_evaluates:
+        return {}
+    totals = regression.select_initial(baselines, scores.from_counts)
+    if not scores.missing_evaluators:
+        return totals
+    # Only the means of the model's own baselines leave out the same evaluators.
+    if scores.baselines is None:
+        return {}
+    return {
+        name: value
+        for name, value in totals.items()
+        if name not in scores.from_counts or baselines.has_totals(name)
+    }
 
 
 def describe_unranked(training: Training) -> str:

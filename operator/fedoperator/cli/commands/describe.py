@@ -49,6 +49,7 @@ _MAX_BUDGETS = 10
 """Maximum number of participants whose privacy budget `describe` shows."""
 _MAX_EVENTS = 10
 _MAX_ABANDONED = 3
+_MAX_NOT_FINITE = 3
 _MAX_SITES = 20
 _MAX_LABELS = 20
 _EVENT_FIELDS = ("lastTimestamp", "type", "reason", "message")
@@ -103,11 +104,11 @@ def run(options: argparse.Namespace) -> int:
             print(f"and {view.more} more")
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
     _print_rounds(training, shown, show_all=options.all)
-    _print_baselines(training, found, options)
+    _print_baselines(training, records, found, options)
     _print_scores(training, records, show_all=options.all)
-    focused = result.focus_on_result(training).status
-    _print_labels(focused, show_all=options.all)
-    evaluated = (r for r in records if r.spec.round == focused.evaluated_round)
+    scores = result.find_headline(training, records) or result.ModelScores(round=0)
+    _print_labels(training, scores, show_all=options.all)
+    evaluated = (r for r in records if r.spec.round == scores.round)
     for line in memorization.format_lines(training, next(evaluated, None)):
         print(line)
     _print_sites(sites, show_all=options.all)
@@ -168,14 +169,14 @@ def _print_scores(training: Training, records: Sequence[FederatedRound], *, show
         print(line)
 
 
-def _print_labels(status: TrainingStatus, *, show_all: bool) -> None:
-    if (scores := status.label_scores) is None:
+def _print_labels(training: Training, model: result.ModelScores, *, show_all: bool) -> None:
+    if (scores := model.label_scores) is None:
         return
     hidden = not show_all and len(scores.labels) > _MAX_LABELS
     if hidden:
         worst = sorted(scores.labels, key=lambda one: (not one.support, one.f1))
         scores = scores.replace(labels=worst[:_MAX_LABELS])
-    print(f"\n{by_label.TITLE}{status.metrics_note}:")
+    print(f"\n{by_label.TITLE}{result_text.note_round(training, model)}:")
     table.print_table(by_label.list_headers(scores), by_label.list_rows(scores), fit=not show_all)
     for note in by_label.list_notes(scores):
         print(escape.line(note))
@@ -196,16 +197,17 @@ def _print_sites(sites: Sequence[SiteView], *, show_all: bool) -> None:
 
 
 def _print_baselines(
-    training: Training, source: training_reader.Source, options: argparse.Namespace
+    training: Training,
+    records: Sequence[FederatedRound],
+    source: training_reader.Source,
+    options: argparse.Namespace,
 ) -> None:
     """Print all scores, of which `fedtrain run` ends with one."""
     if own := private_scores.format_scores(source, training, options):
         print("\n".join(own))
         if training.spec.evaluator is None:  # whose scores are not private
             return
-    for line in console.describe_compared_model(training):
-        print(f"\n{line}")
-    for line in console.format_baselines(training):
+    for line in console.format_baselines(training, records):
         print(line)
 
 
@@ -280,24 +282,24 @@ def _describe_models(
     training: Training, records: Sequence[FederatedRound]
 ) -> Iterator[tuple[str, str]]:
     if training.status.published_rounds:
-        yield "Result", result_text.describe(training)
-    focused = result.focus_on_result(training)
-    status, totals = focused.status, Totals.from_training(focused, records)
-    if status.metrics:
-        suffix = "" if status.evaluated_round is None else f" (round {status.evaluated_round})"
-        yield "Metrics", totals.format(", ") + suffix
+        yield "Result", result_text.describe(training, records)
+    status = training.status
+    scores = result.find_headline(training, records) or result.ModelScores(round=0)
+    totals = Totals.from_scores(scores)
+    if scores.metrics:
+        yield "Metrics", f"{totals.format(', ')} (round {scores.round})"
     best = direction.find_best(training)
     is_named = status.result is not None or better_round.find_better(training) is not None
-    if best is not None and best.round != status.evaluated_round and not is_named:
+    if best is not None and best.round != scores.round and not is_named:
         yield (
             "Best model",
             f"{totals.annotate_best(f'{best.metric} {best.value:.4g}', best)} (round {best.round})",
         )
     if status.base is not None:
         yield "Base model", f"{status.base.hub} at commit {status.base.commit}"
-    if status.global_model is not None:
-        yield "Model", f"{status.global_model.path} on the exchange"
-        yield "Digest", status.global_model.digest
+    if (delivered := result.find_result(training)) is not None:
+        yield "Model", f"{delivered.model.path} on the exchange"
+        yield "Digest", delivered.model.digest
 
 
 def _describe_budget(training: Training, last: FederatedRound) -> Iterator[tuple[str, str]]:
@@ -331,6 +333,11 @@ def _describe_problems(
             yield "Mean update", f"norm {stats.mean_norm:.3g} in round {number}, {share}"
         for _, message in round_warnings.detect(published.status):
             yield "Warning", f"round {number}: {message}"
+    spoiled = [round_warnings.describe_not_finite(r.spec.round, r.status) for r in records]
+    for warning in list(filter(None, spoiled))[-_MAX_NOT_FINITE:]:
+        yield "Warning", warning
+    if status.unconfirmed_target:
+        yield "Warning", status.unconfirmed_target
     causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
     for number, cause in causes[-_MAX_ABANDONED:]:
         yield "Abandoned", f"round {number}: {cause.reason}: {cause.message}"

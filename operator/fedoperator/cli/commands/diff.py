@@ -8,6 +8,7 @@ from typing import Any
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.status import Result as StoredResult
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import metric_columns, parsing, table
 from fedoperator.client import changes, manifest, training_reader
@@ -16,7 +17,8 @@ from fedoperator.common.formatting import seconds_between
 from fedoperator.report import result_text
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import memorization
-from fedoperator.verdicts.result import Result, find_result, focus_on_result
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import Result, find_result
 
 DESCRIPTION = """\
 Compare two trainings: first their results, then the spec fields that differ, and then each round's
@@ -55,7 +57,7 @@ class Side:
 
     @property
     def result(self) -> Result | None:
-        return find_result(self.training) if self.training else None
+        return find_result(self.training, self.rounds.values()) if self.training else None
 
 
 def run(options: argparse.Namespace) -> int:
@@ -65,7 +67,7 @@ def run(options: argparse.Namespace) -> int:
     differ = bool(fields) or any(row["same"] is False for row in rows)
     if options.output == "json":
         changed = [{"field": f, "a": a, "b": b} for f, a, b in fields]
-        a, b = (side.result.to_dict() if side.result else None for side in sides)
+        a, b = (_to_json(side.result) if side.result else None for side in sides)
         document = {
             "results": {"a": a, "b": b},
             "fields": changed,
@@ -91,6 +93,12 @@ def run(options: argparse.Namespace) -> int:
     return EXIT_DIFFERENT if differ else 0
 
 
+def _to_json(result: Result) -> dict[str, Any]:
+    """The fields of status.result, and the caveats."""
+    stored = StoredResult(**{name: getattr(result, name) for name in StoredResult.model_fields})
+    return stored.to_dict() | {"caveats": list_caveats(result)}
+
+
 def _choose_metrics(sides: Sequence[Side], *, show_all: bool) -> list[str]:
     names = []
     for side in sides:
@@ -104,9 +112,9 @@ def _describe_result(side: Side, names: Sequence[str]) -> Iterator[str]:
         yield "no model"
         return
     metrics = side.result.metrics
-    totals = Totals.from_training(focus_on_result(side.training), side.rounds.values())
+    totals = Totals.from_scores(side.result)
     scores = replace(totals, metrics={name: metrics[name] for name in names if name in metrics})
-    yield f"result: {result_text.describe(side.training)}"
+    yield f"result: {result_text.describe(side.training, list(side.rounds.values()))}"
     yield scores.format(", ") or "no scores of this model were reported"
     yield from memorization.format_check(metrics, side.result.truncated)
 

@@ -1,8 +1,11 @@
 """Says who gained from the federation, compared with training alone, and who did not."""
 
+from collections.abc import Sequence
+
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_names, pluralize
-from fedoperator.report import markup, origin, widgets
+from fedoperator.report import baselines_table, markup, origin, widgets
 from fedoperator.report.answers import result
 from fedoperator.report.markup import Cell, Raw
 from fedoperator.verdicts import gain, gain_text
@@ -13,11 +16,9 @@ _ALONE = "“Alone” is the same initial model, trained by one participant on i
 _MAX_ROWS = 8
 
 
-def render(training: Training) -> Raw:
-    gains, baselines = (
-        gain.judge_baselines(training.spec, training.status.baselines),
-        training.status.baselines,
-    )
+def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
+    baselines = baselines_table.select(training, records)
+    gains = gain.judge_baselines(training.spec, baselines)
     is_continued = bool(training.spec.model.earlier or training.spec.model.claim_name)
     meaning = _ALONE
     if is_continued:

@@ -1,12 +1,14 @@
-"""Says whose data is missing from the model, wholly or in some rounds, and why."""
+"""Says whose data is missing from the result, wholly or in some rounds, and why."""
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
+from fedoperator.api.round import FederatedRound
 from fedoperator.common.formatting import join_first, join_names, pluralize
 from fedoperator.report import markup, widgets
 from fedoperator.report.markup import Raw, element
 from fedoperator.report.page_data import ReportData
-from fedoperator.rounds.participants import contributions, quarantine
+from fedoperator.rounds.participants import quarantine
+from fedoperator.verdicts.result import Result
 
 _TITLE = "Who is missing?"
 _MAX_LINES = 6
@@ -25,17 +27,32 @@ _REASONS = {
 
 
 def render(figures: ReportData) -> Raw:
-    spec = figures.training.spec
-    published = sum(record.status.phase == "Published" for record in figures.trained)
-    if not figures.trained or not (published or figures.training.status.published_rounds):
+    spec, result = figures.training.spec, figures.result
+    if result is None or not result.round:
         why = "No round has finished, so the model has nobody's update."
         headline = "Everybody" if figures.training.status.terminal else "Too early to say"
         return widgets.card(_TITLE, widgets.answer(headline, why), key="who-took-part")
-    gaps, absent = _find_gaps(figures), _list_absent(figures)
+    records = [
+        record
+        for record in figures.trained
+        if record.status.phase == "Published" and record.spec.round <= result.round
+    ]
+    gaps, absent = _find_gaps(records), _list_absent(result, spec.by_name.keys(), records)
+    if absent is None:
+        why = "The rounds that led to this model have been deleted."
+        return widgets.card(_TITLE, widgets.answer("No longer known", why), key="who-took-part")
     partial = sorted(gaps.keys() - set(absent), key=lambda name: (-len(gaps[name]), name))
-    lines = [_render_line(name, "contributed to no round", gaps.get(name, ())) for name in absent]
-    rounds = pluralize(published, "round")
-    if published < figures.training.status.published_rounds:
+    abandoned = sum(n < result.round for n in figures.training.status.abandoned_rounds or ())
+    has_all_rounds = len(records) >= result.round - abandoned
+    never = "contributed to no round"
+    if result.chosen_by is not None:
+        never += f" up to round {result.round}"
+    unexplained = ["no round of this model invited it"]
+    if not has_all_rounds:
+        unexplained = ["the reason is no longer recorded"]
+    lines = [_render_line(name, never, gaps.get(name, unexplained)) for name in absent]
+    rounds = pluralize(len(records), "round")
+    if not has_all_rounds:
         rounds = f"the last {rounds}"
     lines += [_render_line(n, f"missed {len(gaps[n])} of {rounds}", gaps[n]) for n in partial]
     total, more = len(spec.participants), len(lines) - _MAX_LINES
@@ -55,27 +72,32 @@ def render(figures: ReportData) -> Raw:
     )
 
 
-def _list_absent(figures: ReportData) -> list[str]:
-    """The participants without any accepted update, even in rounds that have been deleted."""
-    known = contributions.track(figures.trained[-1])
-    accepted = known[0] if known else {row.name for row in figures.rows if row.accepted}
-    return sorted(figures.training.spec.by_name.keys() - accepted)
+def _list_absent(
+    result: Result, names: Set[str], records: Sequence[FederatedRound]
+) -> list[str] | None:
+    """The participants without an update in the result, or None if that is unknown."""
+    if result.contributors or result.absent:
+        return result.absent
+    if not records:
+        return None
+    # The rounds of early versions do not carry the earlier contributors.
+    tasks = [task for record in records for task in record.status.participants]
+    return sorted(names - {task.name for task in tasks if task.state == "Accepted"})
 
 
-def _find_gaps(figures: ReportData) -> dict[str, list[str]]:
-    """For each participant, the reason for each published round that it missed."""
+def _find_gaps(published: Sequence[FederatedRound]) -> dict[str, list[str]]:
+    """For each participant, the reason for each round that it missed."""
     gaps: dict[str, list[str]] = {}
-    for record in figures.trained:
-        if record.status.phase == "Published":
-            missed = dict.fromkeys(quarantine.list_excluded(record), "Quarantined")
-            missed |= dict.fromkeys(record.spec.spent, "BudgetSpent")
-            missed |= {p.name: p.reason or p.state for p in record.status.participants if p.is_lost}
-            for name, reason in missed.items():
-                gaps.setdefault(name, []).append(reason)
+    for record in published:
+        missed = dict.fromkeys(quarantine.list_excluded(record), "Quarantined")
+        missed |= dict.fromkeys(record.spec.spent, "BudgetSpent")
+        missed |= {p.name: p.reason or p.state for p in record.status.participants if p.is_lost}
+        for name, reason in missed.items():
+            gaps.setdefault(name, []).append(reason)
     return gaps
 
 
 def _render_line(name: str, what: str, reasons: Sequence[str]) -> Raw:
     causes = [_REASONS.get(reason, reason) for reason in dict.fromkeys(reasons)]
-    why = join_first(causes, 3) or "no finished round has invited it"
+    why = join_first(causes, 3)
     return markup.join([element("b", name), f" {what}: {why}."])

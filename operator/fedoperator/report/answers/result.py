@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 
 from fedoperator.api.training import Training
-from fedoperator.report import markup, origin, widgets
+from fedoperator.report import markup, origin, result_text, widgets
 from fedoperator.report.markup import Cell, Exact, Raw, element
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import direction, main_metric, memorization
-from fedoperator.verdicts.coverage import find_truncated
-from fedoperator.verdicts.result import focus_on_result
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import ModelScores, find_headline, find_initial
 
 KEPT_PRIVATE = (
     "With a privacy budget, scores stay with each participant, because they could reveal something "
@@ -20,22 +20,22 @@ def keeps_scores_private(training: Training) -> bool:
     return training.spec.budget is not None and training.spec.evaluator is None
 
 
-def render(training: Training) -> Raw:
-    has_scores = bool(main_metric.rank([focus_on_result(training).status.metrics]))
-    inside = _render_metrics(training) if has_scores else _explain_absence(training)
+def render(training: Training, scores: ModelScores) -> Raw:
+    has_scores = bool(main_metric.rank([scores.metrics]))
+    inside = _render_metrics(training, scores) if has_scores else _explain_absence(training)
     label = "Evaluated" if training.spec.only_evaluates else "Starting point"
     start = markup.note(f"{label}: {origin.describe(training)}.")
     return widgets.card("How good is the model?", inside, start, key="how-good")
 
 
 def describe_score(training: Training) -> str:
-    """`macro_f1 0.9`, with its round if that may not be the latest; empty without metrics."""
-    status = focus_on_result(training).status
-    names = main_metric.rank([status.metrics], training.spec)
-    if not names:
+    """`macro_f1 0.9`, its round if that may not be the latest, and its caveats."""
+    if (scores := find_headline(training)) is None:
         return ""
-    note = f" (round {status.result.round})" if status.result else status.metrics_note
-    return f"{names[0]} {markup.format_number(status.metrics[names[0]])}{note}"
+    note = result_text.note_round(training, scores)
+    names = main_metric.rank([scores.metrics], training.spec)[:1]
+    texts = [f"{name} {markup.format_number(scores.metrics[name])}{note}" for name in names]
+    return "; ".join([*texts, *list_caveats(scores)])
 
 
 def _explain_absence(training: Training) -> Raw:
@@ -44,55 +44,53 @@ def _explain_absence(training: Training) -> Raw:
     if keeps_scores_private(training):
         return widgets.answer("Kept by the participants", KEPT_PRIVATE)
     if training.status.terminal:
-        return widgets.answer("Not measured", "No evaluation reported a score.")
+        return widgets.answer("Not measured", "No evaluation reported a score for this model.")
     return widgets.answer("Not measured yet", "No model has been evaluated so far.")
 
 
-def _render_metrics(training: Training) -> Raw:
-    focused = focus_on_result(training)
-    status, spec = focused.status, training.spec
-    name, *others = main_metric.rank([status.metrics], spec)
-    totals = Totals.from_training(focused)
+def _render_metrics(training: Training, scores: ModelScores) -> Raw:
+    status, spec = training.status, training.spec
+    name, *others = main_metric.rank([scores.metrics], spec)
+    totals = Totals.from_scores(scores)
     better = direction.describe(spec.less_is_better(name))
     if direction.is_contradicted(spec, name):
         better += " according to the manifest, although the name suggests the opposite"
-    when = f"after round {status.evaluated_round}" if status.evaluated_round else ""
-    if status.metrics_note:
+    when = f"after round {scores.round}" if scores.round else ""
+    if status.result is None and result_text.note_round(training, scores):
         when += ", so not for the latest model"
     about = ", ".join(filter(None, [totals.describe(name), when]))
     rest = [
         (
             other,
             markup.join(
-                [Exact(status.metrics[other]), element("small", totals.describe(other))], " "
+                [Exact(scores.metrics[other]), element("small", totals.describe(other))], " "
             ),
         )
         for other in others
     ]
-    truncated = find_truncated(training, status.evaluated_round or 0)
-    check = ("Memorization", widgets.prose(memorization.describe_check(status.metrics, truncated)))
+    check = (
+        "Memorization",
+        widgets.prose(memorization.describe_check(scores.metrics, scores.truncated)),
+    )
     return markup.join(
         [
             widgets.answer(
-                markup.join([name, Exact(status.metrics[name])], " "),
+                markup.join([name, Exact(scores.metrics[name])], " "),
                 f"{about.capitalize()}; {better}."
                 if about
                 else f"{better[0].upper()}{better[1:]}.",
             ),
-            widgets.facts([*_compare(training, name), *rest, check]),
+            widgets.facts([*_compare(training, scores, name), *rest, check]),
         ]
     )
 
 
-def _compare(training: Training, name: str) -> Iterator[tuple[str, Cell]]:
+def _compare(training: Training, scores: ModelScores, name: str) -> Iterator[tuple[str, Cell]]:
     """Values that put the main metric into perspective."""
-    status, totals = focus_on_result(training).status, Totals.from_training(training)
-    if (baselines := training.status.baselines) is not None and not training.spec.only_evaluates:
-        # A mean over participants must not pass for the start of a score over all records.
-        scores = baselines.from_counts if name in status.from_counts else baselines.mean
-        if name in scores.initial:
-            yield "Before training", Exact(scores.initial[name])
-    spread = status.spread.get(name)
+    status, totals = training.status, Totals.from_scores(scores)
+    if (initial := find_initial(training, scores).get(name)) is not None:
+        yield "Before training", Exact(initial)
+    spread = scores.spread.get(name)
     if spread is not None and spread.worst.value != spread.best.value:
         spread = direction.orient(spread, training.spec.less_is_better(name))
         for term, end in (("Best", spread.best), ("Worst", spread.worst)):

@@ -13,6 +13,8 @@ from fedoperator.report.page_data import ReportData
 from fedoperator.report.widgets import Tone
 from fedoperator.rounds.privacy import readiness
 from fedoperator.rounds.status import conditions, round_warnings
+from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.result import Result, has_result
 
 _TONES: dict[str, Tone] = {
     "Succeeded": "good",
@@ -40,13 +42,13 @@ def is_awaiting_consent(training: Training) -> bool:
     return (training.status.phase, training.status.reason) == ("Blocked", "ConsentMissing")
 
 
-def render_badge(training: Training, *, is_active: bool = True) -> Raw:
+def render_badge(training: Training, result: Result | None, *, is_active: bool = True) -> Raw:
     status = training.status
     if not is_active and not status.terminal:
         return widgets.badge("Not running", "warn")
     if status.phase == "Succeeded":
         success = status_text.read_success(status)
-        return widgets.badge(success.outcome, "warn" if success.absent else "good")
+        return widgets.badge(success.outcome, "warn" if _has_caveats(training, result) else "good")
     if is_awaiting_consent(training):
         return widgets.badge("Waiting for consent", "info")
     return widgets.badge(status.phase, _TONES.get(status.phase, "info"))
@@ -71,7 +73,7 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
     training = figures.training
     status = training.status
     has_stopped = not is_active and not status.terminal
-    tone = _choose_tone(training, has_steps=bool(steps))
+    tone = _choose_tone(training, figures.result, has_steps=bool(steps))
     message = _choose_message(training)
     todo = [
         markup.join([element("b", step.who), " ", widgets.prose(step.what), "."]) for step in steps
@@ -79,7 +81,7 @@ def render(figures: ReportData, steps: Sequence[Step], buttons: Cell, *, is_acti
     has_bar = not status.terminal and status.published_rounds > 0
     notice = widgets.notice(
         element("h2", "The run has stopped." if has_stopped else _describe(training)),
-        _render_result(training),
+        _render_result(figures),
         element("div", widgets.bullets(todo), id="next-steps") if todo else None,
         element("p", widgets.prose(message), class_="note", id="why-not") if message else None,
         _render_bar(training, tone) if has_bar else None,
@@ -115,17 +117,23 @@ def render_activity(training: Training, view: activity.View) -> Raw:
     )
 
 
-def _render_result(training: Training) -> Cell:
-    status = training.status
-    is_known = status.phase == "Succeeded" or status.result is not None
-    if not is_known or not status.published_rounds:
+def _render_result(figures: ReportData) -> Cell:
+    training = figures.training
+    if not has_result(training) or not training.status.published_rounds:
         return None
-    return element("p", f"Result: {result_text.describe(training)}.", id="result")
+    text = result_text.describe(training, figures.records, beside_message=True)
+    return element("p", f"Result: {text}.", id="result")
 
 
-def _choose_tone(training: Training, *, has_steps: bool) -> Tone:
+def _has_caveats(training: Training, result: Result | None) -> bool:
+    if status_text.read_success(training.status).absent:
+        return True
+    return result is not None and bool(list_caveats(result))
+
+
+def _choose_tone(training: Training, result: Result | None, *, has_steps: bool) -> Tone:
     status = training.status
-    if status.phase == "Succeeded" and status_text.read_success(status).absent:
+    if status.phase == "Succeeded" and _has_caveats(training, result):
         return "warn"
     if is_awaiting_consent(training):
         return "info"
@@ -190,6 +198,11 @@ def _list_warnings(figures: ReportData) -> Iterator[str]:
     for record in figures.trained:
         if (cause := record.status.abandoned) is not None:
             yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
+        if warning := round_warnings.describe_not_finite(record.spec.round, record.status):
+            yield warning
+    status = figures.training.status
+    if status.unconfirmed_target and status.phase != "Succeeded":  # then the message has it
+        yield status.unconfirmed_target
     if (published := round_warnings.find_newest(figures.trained)) is not None:
         for _, message in round_warnings.detect(published.status):
             yield f"round {published.spec.round}: {message}"

@@ -6,7 +6,6 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
-from fedoperator.common.formatting import join_first
 from fedoperator.rounds.scores import scoring
 from fedtrain.contract import Role
 
@@ -54,12 +53,6 @@ def is_over(status: RoundStatus) -> bool:
     """Whether a round has had an evaluation, and its totals are final."""
     is_adding = scoring.is_pending(status, [Role.EVALUATE])
     return bool(status.evaluation) and not any_open(status.evaluation) and not is_adding
-
-
-def describe_missed(tasks: Sequence[TaskStatus]) -> str:
-    """`not evaluated by north (Late)`, or "" if no evaluation has failed or was late."""
-    missing = [f"{t.name} ({t.reason or t.state})" for t in tasks if t.state in ("Failed", "Late")]
-    return f"not evaluated by {join_first(missing, 3)}" if missing else ""
 
 
 def _has_no_evaluator(tasks: Sequence[TaskStatus]) -> bool:

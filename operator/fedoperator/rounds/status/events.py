@@ -254,12 +254,7 @@ def _is_evaluated(status: RoundStatus) -> bool:
 
 
 def _not_finite_events(number: int, status: RoundStatus) -> Iterator[Event]:
-    spoiled = [f"{name} at {e.name}" for e in status.evaluation for name in e.not_finite or ()]
-    if spoiled:
-        text = (
-            f"round {number}: the totals leave out scores that are NaN or infinite "
-            f"({join_first(spoiled, 5)}); check the learning rate and the test records"
-        )
+    if text := round_warnings.describe_not_finite(number, status):
         yield Event(reason=NOT_FINITE, message=text, warning=True)
 
 

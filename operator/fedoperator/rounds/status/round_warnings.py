@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import AggregationStats, RoundStatus
+from fedoperator.common.formatting import join_first
 from fedtrain.contract import NO_IMAGES, REFERENCE_DIFFERS
 
 _MAX_NAMES = 5  # maximum number of participants that a warning names
@@ -56,6 +57,17 @@ def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
             hint = "if they save a model by a relative name, they share that file: use rnd.scratch"
             text = f"{_format_names(names)} submitted the same update"
             yield "SameUpdates", f'{text}; {hint} / "best.pt"'
+
+
+def describe_not_finite(number: int, status: RoundStatus) -> str:
+    """The warning for a round with scores that are NaN or infinite; otherwise ""."""
+    spoiled = [f"{name} at {e.name}" for e in status.evaluation for name in e.not_finite or ()]
+    if not spoiled:
+        return ""
+    return (
+        f"round {number}: the totals leave out scores that are NaN or infinite "
+        f"({join_first(spoiled, _MAX_NAMES)}); check the learning rate and the test records"
+    )
 
 
 def _check_sealed_mean(measured: AggregationStats) -> Iterator[tuple[str, str]]:

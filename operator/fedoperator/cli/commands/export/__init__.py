@@ -5,12 +5,13 @@ import json
 import os
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import yaml
 
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.cli import base_download, model_download, parsing, sdk
 from fedoperator.cli.model_download import RoundChoice
@@ -24,7 +25,7 @@ from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.results import final_models
-from fedoperator.verdicts.result import describe_unranked, focus_on_result
+from fedoperator.verdicts.result import describe_unranked, find_scores
 from fedtrain.cards import model_card, recipe_file
 from fedtrain.common import installation
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, TrainingFacts
@@ -47,6 +48,7 @@ class Located:
         origin: What the card says about the model, or None if that is unknown.
         base: A copy of the training's base model to take files from; the card still gives its name.
         training: The training, even if the model is adapted and so has no `origin`.
+        records: The model's round, if it still exists.
     """
 
     folder: Path
@@ -54,6 +56,7 @@ class Located:
     base: Path | None = None
     settings: RecipeSettings | None = None
     training: Training | None = None
+    records: Sequence[FederatedRound] = ()
 
 
 Use = Callable[[Located, argparse.Namespace], int]
@@ -161,10 +164,14 @@ def export_training(
     _check_packages(options)
     use = use or export
     training = found.get_training()
+    records = []
     if options.adapted is None:
         selected = model_download.select_model(found, training, choice)
         model = model_download.locate_model(found, training, selected)
-        notes = [_describe_model(found, training, selected.round)]
+        records = training_reader.read_result_round(found, training, selected.round)
+        scores = find_scores(training, selected.round, records)
+        notes = [_name_model(scores.round, Totals.from_scores(scores).format())]
+        notes += model_download.list_warnings(scores)
         if choice is None:
             notes += _list_caveats(training, selected.round)
         for note in notes:
@@ -179,24 +186,14 @@ def export_training(
     if isinstance(found, LocalSource):
         folder = Path(model.folder)
         base = _find_base(found.folder, folder, options)
-        return use(Located(folder, origin, base, settings, training), options)
+        return use(Located(folder, origin, base, settings, training, records), options)
     assert isinstance(found, ClusterSource)
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary:
         folder = Path(temporary) / "model"
         if code := model_download.fetch_model(found, model, folder, options.image):
             return code
         base = _download_base(found, folder, options)
-        return use(Located(folder, origin, base, settings, training), options)
-
-
-def _describe_model(found: Source, training: Training, number: int) -> str:
-    """Name the round of a model, with its own scores if they are still known."""
-    focused, scores = focus_on_result(training), ""
-    if focused.status.evaluated_round == number:
-        scores = Totals.from_training(focused).format()
-    elif (record := found.get_round(training, number)) is not None:
-        scores = Totals.from_round(record.status).format()
-    return _name_model(number, scores)
+        return use(Located(folder, origin, base, settings, training, records), options)
 
 
 def _name_model(number: int, scores: str = "") -> str:
@@ -283,7 +280,7 @@ def _collect_facts(model: Located) -> TrainingFacts | None:
     if not isinstance(model.origin, Training):
         return model.origin.to_facts() if model.origin else None
     manifest = json.loads((model.folder / MANIFEST_FILE).read_text(encoding="utf-8"))
-    return card_facts.collect(model.origin, manifest["round"])
+    return card_facts.collect(model.origin, manifest["round"], model.records)
 
 
 def model_folder(given: Path) -> Path:

@@ -1,12 +1,13 @@
 """`fedtrain models list | download | verify | push`: the global models of a training."""
 
 import argparse
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from fedoperator.api.base import GlobalModel
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import Result
 from fedoperator.api.training import Training
 from fedoperator.cli import base_download, metric_columns, model_download, parsing, table
 from fedoperator.cli.commands import export
@@ -121,7 +122,7 @@ def _list(options: argparse.Namespace) -> int:
     table.print_table(["round", "digest", *names, *details], cells, fit=not options.all)
     metric_columns.print_notes(names, records)
     if (delivered := result.find_result(training)) is not None:
-        print("\nResult:", escape.line(result_text.describe(training)))
+        print("\nResult:", escape.line(result_text.describe(training, records)))
         for line in memorization.format_check(delivered.metrics, delivered.truncated):
             print(line)
     return 0
@@ -135,8 +136,9 @@ def list_models(
     last = training.status.global_model
     best = {b.round for b in result.list_protected(training)}
     delivered = result.find_result(training)
-    for scored in _collect_models(training, records):
-        model = scored.model
+    by_round = {record.spec.round: record for record in records}
+    for model in _collect_models(training, records):
+        scored = result.read_metrics(training.status, model.round, by_round.get(model.round))
         nbytes, kept = None, "yes"
         if isinstance(found, LocalSource):
             folder = (found.folder.exchange / model.path).parent
@@ -156,27 +158,11 @@ def list_models(
         }
 
 
-def _collect_models(training: Training, records: list[FederatedRound]) -> list[Result]:
+def _collect_models(training: Training, records: list[FederatedRound]) -> list[GlobalModel]:
     """The models by round, including the best ones whose rounds spec.history has deleted."""
-    found = {}
-    for best in result.list_protected(training):
-        if best.model is not None:
-            metrics = {best.metric: best.value} if best.of == "Mean" else {}
-            counted = list(metrics) if best.from_counts else []
-            found[best.round] = Result(
-                round=best.round, model=best.model, metrics=metrics, from_counts=counted
-            )
-    for record in records:
-        status = record.status
-        if (model := status.global_model) is not None:
-            found[model.round] = Result(
-                round=model.round,
-                model=model,
-                metrics=status.metrics,
-                from_counts=status.from_counts,
-            )
-    if (stored := training.status.result) is not None:
-        found[stored.round] = stored
+    models = [best.model for best in result.list_protected(training)]
+    models += [record.status.global_model for record in records]
+    found = {model.round: model for model in models if model is not None}
     return [found[number] for number in sorted(found)]
 
 
@@ -184,7 +170,12 @@ def _download(options: argparse.Namespace) -> int:
     found = training_reader.resolve(options.name, options)
     if options.base_out is not None:
         base_download.check(found, options.base_out)
-    model = model_download.locate_global(found, options.round)
+    training = found.get_training()
+    selected = model_download.select_model(found, training, options.round)
+    model = model_download.locate_model(found, training, selected)
+    records = training_reader.read_result_round(found, training, selected.round)
+    for line in model_download.list_warnings(result.find_scores(training, selected.round, records)):
+        print(escape.line(line), file=sys.stderr)
     code = model_download.fetch_model(found, model, options.out, options.image)
     if code == 0 and options.base_out is not None:
         base_download.copy(found, options.base_out, options.image)

@@ -48,7 +48,8 @@ def run(options: argparse.Namespace) -> int:
             own = private_scores.format_scores(found, training, options, is_short=True)
         hint = console.format_hints(training, name)
         repeats = memorization.format_lines(training, None)
-        return [*hint, *(own or console.format_closing(training)), *repeats]
+        records = training_reader.read_result_round(found, training)
+        return [*hint, *(own or console.format_closing(training, records)), *repeats]
 
     try:
         with output.waiting():  # a cluster may send no change for minutes

@@ -70,7 +70,7 @@ class ProgressPrinter:
             if record is not None and not console.is_round_complete(record):
                 return
             if record is not None:  # the operator keeps only spec.history FederatedRounds
-                self._console.info(console.format_round(record, training.spec.rounds))
+                self._console.info(console.format_round(record, training.spec))
             self._next_round += 1
 
     def _print_phase(self, training: Training, *, first: bool) -> None:
@@ -80,13 +80,15 @@ class ProgressPrinter:
         if status.phase in ("Blocked", "Failed"):
             self._console.warn(f"{status.phase}: {status.reason}: {status.message}")
         elif status.phase == "Succeeded":
-            self._console.print_result(console.format_success(training))
-            if (result := find_result(training)) is not None:
+            result = find_result(training)
+            record = self._get_round(training, result.round) if result else None
+            self._console.print_result(console.format_success(training, record))
+            if result is not None:
                 model = result.model
                 for line in (f"model: {model.path} on the exchange", f"digest: {model.digest}"):
                     self._console.print_result(escape.line(line))
             if training.spec.only_evaluates:
-                scores = scores_table.tabulate(training, [self._get_round(training, 0)])
+                scores = scores_table.tabulate(training, [record])
                 for line in scores_table.format_lines(scores):
                     self._console.print_result(line)
             for line in self._format_end(training):
