@@ -13,21 +13,27 @@ import yaml
 
 from fedoperator.cli import sdk
 from fedoperator.cli.main import main
+from fedoperator.controller.metrics.collector import TrainingSnapshot
+from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.notebook import LocalRun
+from fedoperator.protocol.announcement import Announcement
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.tracking import run_data
 from tests.support import peak
 from tests.support.local.federation import Federation
 from tests.support.releases import unpack_release
+from tests.support.sites.owner_page import read_text
 
 pytestmark = pytest.mark.processes
 
 
-def train(folder, spec, *flags, **environment):
-    federation = Federation(folder).of({"north": []}, pods="Resident", history=2, **spec)
+def train(folder, spec, *flags, others=(), **environment):
+    everyone = {"north": [], **dict(others)}
+    federation = Federation(folder).of(everyone, pods="Resident", history=2, **spec)
     (folder / "train.py").write_text(peak.SCRIPT)
     ran = federation.run(*flags, **environment)
     assert ran.returncode == 0, ran.stderr
+    federation.ran = ran
     federation.summary = ran.stdout.partition("Succeeded:")[2]
     return federation
 
@@ -41,7 +47,7 @@ def best(tmp_path_factory):
     (volume := folder / "models").mkdir()
     output = {"claimName": "models", "path": "result"}
     spec = peak.SPEC | {"output": output, "evaluation": {"baselines": ["Initial"]}}
-    return train(folder, spec, f"--claim=models={volume}")
+    return train(folder, spec, f"--claim=models={volume}", others={"south": ["--nan"]})
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +62,63 @@ def digest(best):
     return json.loads(manifest.read_text())["digest"]
 
 
+CAVEAT = "not evaluated by south (NotFinite)"
+
+
+def test_every_view_names_the_same_round_score_and_caveat(best, tmp_path, capsys):
+    def show(*words):
+        assert main(list(map(str, words))) == 0
+        return "".join(capsys.readouterr())
+
+    training, out = RunDir(best.out).read_training(), best.out
+    show("report", out, "-o", tmp_path / "page.html")
+    page, tracked = (tmp_path / "page.html").read_text(), run_data.build_run(training)
+    tags = [tracked.tags[f"fedtrain.model.{name}"] for name in ("round", "metrics", "caveats")]
+    views = {
+        "run": best.summary,
+        "watch": show("watch", out).partition("Succeeded:")[2],
+        "describe": show("describe", out).partition("\n\n")[0],
+        "diff": show("diff", out, out).partition("\nB: ")[0],
+        "models": show("models", "list", out),
+        "export": show("export", out, tmp_path / "model"),
+        "card": (tmp_path / "model/README.md").read_text(),
+        "output": (best.folder / "models/result/README.md").read_text(),
+        "page": read_text(page),
+        "notebook": LocalRun(out)._repr_html_(),
+        "tracker": "round " + " ".join(tags),
+    }
+    for name, text in views.items():
+        assert re.search(r"round 2\b", text), name
+        assert re.search(r"\b0\.9\b", text), name
+        assert text.count(CAVEAT) == 1, name
+        if name not in ("models", "page", "notebook"):  # which list the other rounds too
+            assert not re.search(r"\b0\.5\b", text), name
+    assert CAVEAT in show("models", "download", out, tmp_path / "download")
+    compared = json.loads(show("diff", out, out, "-o", "json"))["results"]["a"]
+    assert compared["caveats"] == LocalRun(out).caveats == [CAVEAT]
+    assert "accuracy 0.9" in views["page"]
+    assert "warn" in re.search(r'<[^<]*id="state"[^>]*>', page)[0]
+    assert re.search(r'"result": ?2,.*"initial": ?0.3', page)
+    assert training.status.result_score == "accuracy=0.9 (round 2, 1 of 2 evaluators)"
+    values = tracked.result.values
+    names = ("model/round", "result/accuracy", "model/missing_evaluators")
+    assert [values[name] for name in names] == [2, 0.9, 1]
+    metrics = OperatorMetrics()
+    metrics.set_training(("a", "b"), TrainingSnapshot.from_training(training, ()))
+    for sample in ("round{.*} 2.0", "metric{.*accuracy.*} 0.9", "caveat{.*_evaluators.*} 1.0"):
+        assert re.search(f"fedtrain_result_{sample}\n", metrics.render().decode())
+    # Sites get neither the score nor the name.
+    notice = Announcement.from_training(training).model
+    assert (notice.round, notice.card.missing_evaluators) == (2, 1)
+
+
+def test_a_score_that_is_not_finite_is_reported(best, capsys):
+    assert re.search(rf"round 3/7 .*{re.escape(CAVEAT)}", best.ran.stdout)
+    assert "NotFinite: round 3" in best.ran.stderr
+    assert main(["describe", str(best.out)]) == 0
+    assert re.search(r"Warning: +round 7: .*NaN.*accuracy at south", capsys.readouterr().out)
+
+
 def test_the_summaries_have_the_best_model_and_its_score(best, digest, capsys):
     assert main(["watch", str(best.out)]) == 0
     for summary in (best.summary, capsys.readouterr().out.partition("Succeeded:")[2]):
@@ -64,7 +127,7 @@ def test_the_summaries_have_the_best_model_and_its_score(best, digest, capsys):
         assert "accuracy 0.9" in first
         assert "/global/2/" in model
         assert named == f"digest: {digest}"
-        assert re.search(r"north +0.3 +0.9", summary)
+        assert re.search(r"north +1,000 +0.3 +0.9", summary)
         assert "was better" not in summary
 
 
@@ -110,7 +173,7 @@ def test_the_notebook_and_the_tracker_have_it(best, digest):
     assert "round 2: accuracy 0.9" in run._repr_html_()
     tags = run_data.build_run(RunDir(best.out).read_training()).tags
     found = [tags[f"fedtrain.model.{name}"] for name in ("round", "digest", "metrics")]
-    assert found == ["2", digest, "accuracy 0.9"]
+    assert found == ["2", digest, "accuracy 0.9 (mean over participants)"]
 
 
 def test_a_later_training_continues_from_it(best, digest, tmp_path):

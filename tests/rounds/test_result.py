@@ -2,7 +2,10 @@
 
 import pytest
 
+from fedoperator.cli.commands import describe
 from fedoperator.forecast import dry_run, estimate, file_sizes
+from fedoperator.local import console
+from fedoperator.report import page
 from fedoperator.rounds.model import card_facts, continuation
 from fedoperator.verdicts import better_round, memorization
 from fedoperator.verdicts.better_round import find_better
@@ -10,6 +13,7 @@ from fedoperator.verdicts.result import find_result
 from fedtrain.contract import CHECKED_PARTICIPANTS, Role
 from tests.support import peak
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training
+from tests.support.sites.owner_page import read_text
 
 STOP = {"metric": "accuracy", "patience": 4}
 OUTPUT = {"claimName": "models"}
@@ -146,3 +150,33 @@ def test_the_plan_counts_the_models_that_stay_for_their_scores(spec, count):
     before, _ = estimate.estimate_disk_usage(plain.spec, run, model)
     after, _ = estimate.estimate_disk_usage(peaking(**spec).training.spec, run, model)
     assert round((after - before) / 4e6) == count
+
+
+def test_the_page_misses_whoever_joined_after_the_result():
+    cluster = peaking(rounds=4).in_round(3)
+    cluster.edit_spec(participants=[{"name": name} for name in ("north", "south", "east")])
+    training = cluster.run_to_end().training
+    assert cluster.participant("east", 4).state == "Accepted"
+    for records in (list(cluster.rounds.values()), [cluster.round(4)]):
+        text = read_text(page.render(training, records))
+        assert "updates from 2 of 3 participants" in text
+        assert text.count("trained without east") == 1
+
+
+def test_the_round_of_a_result_completes_the_baselines_of_version_0_7():
+    cluster = peaking(rounds=3, evaluation={"baselines": ["Initial"]}).run_to_end()
+    status = cluster.training.status
+    rows = [row.replace(result=None) for row in status.baselines.participants]
+    baselines = status.baselines.replace(result=None, participants=rows)
+    old = cluster.training.replace(status=status.replace(baselines=baselines))
+    table = console.format_closing(old, [cluster.round(2)])
+    assert table == console.format_closing(cluster.training)
+    assert "0.9" in "".join(table)
+    assert not console.format_closing(old)
+
+
+def test_describe_and_the_page_show_an_unconfirmed_target():
+    training = peaking().in_round(2).training
+    training = training.replace(status=training.status.replace(unconfirmed_target="south is away"))
+    assert "south is away" in "".join(describe.summarize(training, [], "", "a", False))
+    assert "south is away" in page.render(training, [])

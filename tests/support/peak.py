@@ -10,10 +10,13 @@ ACCURACY = (0.3, 0.7, 0.9, 0.8, 0.7, 0.6, 0.55, 0.5)
 """The score of each round's model, from round 0 on."""
 
 SCRIPT = f"""\
+import sys
 import numpy as np
 from fedtrain import rounds
 
 def evaluate(model):
+    if "--nan" in sys.argv and model["w"][0]:
+        return dict(accuracy=float("nan"), samples=1000)
     return dict(accuracy={ACCURACY}[round(float(model["w"][0]))], samples=1000)
 
 model = dict(w=np.zeros(1, np.float32))
