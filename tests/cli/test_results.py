@@ -126,7 +126,7 @@ def test_a_count_of_zero_is_never_shown_as_an_all_clear(tmp_path: Path, show, vi
         "diff": lambda: show("diff", out, out),
         "models": lambda: show("models", "list", out),
         "report": lambda: read_text(show("report", out, "-o", "-")),
-        "notebook": lambda: " ".join(notebook._describe_result(training)),
+        "notebook": lambda: " ".join(notebook._describe_result(training, [])),
         "tracking": lambda: " ".join(run_data.build_run(training).tags.values()),
     }[view]()
     assert_qualified(said)

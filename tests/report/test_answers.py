@@ -139,7 +139,8 @@ def test_only_the_live_page_can_suspend_and_resume(
 def test_the_result_leads_with_the_metric_that_the_training_cares_about(
     spec: dict[str, Any], shown: str
 ) -> None:
-    training = a_training(spec=spec, metrics={"accuracy": 0.75, "loss": 0.25, "macro_f1": 0.5})
+    metrics = {"accuracy": 0.75, "loss": 0.25, "macro_f1": 0.5}
+    training = a_training(spec=spec, metrics=metrics, evaluatedRound=1)
     assert read_card("how-good", training).startswith(f"How good is the model? {shown} Mean over")
 
 
@@ -180,7 +181,8 @@ def test_whoever_is_missing_wholly_or_in_part_is_named_with_the_reason() -> None
     second = a_round(
         2, accepted("north"), failed("west", "ConsentRefused"), spec={"spent": ["south"]}
     )
-    words = read_card("who-took-part", a_training(), [first, second])
+    training = a_training(globalModel={"round": 2, "path": "p", "digest": "d"})
+    words = read_card("who-took-part", training, [first, second])
     assert "missing? west The model has updates from 2 of 3 participants." in words
     assert "west contributed to no round: its owner refused." in words
     assert "south missed 1 of 2 rounds: too little privacy budget was left." in words

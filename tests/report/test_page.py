@@ -141,6 +141,7 @@ def test_texts_of_participants_and_scripts_are_escaped(text: str) -> None:
         bad,
         accepted("north", metrics={text: 1.0}, digest=text, lastFailure=f"{text}: {text}"),
         metrics={text: 2.0},
+        evaluatedRound=1,
         globalModel=model,
         evaluation=[{"name": text, "state": "Failed", "reason": text, "message": text}],
     )
@@ -151,11 +152,13 @@ def test_texts_of_participants_and_scripts_are_escaped(text: str) -> None:
         reason=text,
         message=text,
         metrics={text: 2.0},
+        evaluatedRound=1,
         globalModel=model,
         score=text,
         quarantine=text,
     )
-    harmless = read(a_training(), [a_round(1, failed("west"), accepted("north"))])
+    plain = a_training(globalModel={"round": 1, "path": "p", "digest": "d"})
+    harmless = read(plain, [a_round(1, failed("west"), accepted("north"))])
     found = read(training, [record])
     kinds = {tag for tag, _ in found.elements}
     assert kinds <= {tag for tag, _ in harmless.elements} | {"figure", "noscript", "progress"}

@@ -392,13 +392,6 @@ class TrainingStatus(StatusModel):
     check of spec.output had before round 1."""
 
     @property
-    def metrics_note(self) -> str:
-        """` (round 2)` if the metrics belong to an earlier model than the latest, else ""."""
-        number, model = self.evaluated_round, self.global_model
-        is_stale = number is not None and model is not None and number != model.round
-        return f" (round {number})" if is_stale and self.metrics else ""
-
-    @property
     def published_rounds(self) -> int:
         """Number of published rounds, without round 0."""
         newest = self.global_model.round if self.global_model else 0

@@ -222,21 +222,3 @@ def list_protected(training: Training) -> list[BestModel]:
     if best is None or not training.spec.has_patience or best.round in (b.round for b in kept):
         return kept
     return [*kept, best]
-
-
-def focus_on_result(training: Training) -> Training:
-    """A copy for display, which has status.result in place of the last model and its scores."""
-    status, result = training.status, training.status.result
-    if result is None:
-        return training
-    is_compared = status.baselines is not None and status.baselines.round == result.round
-    focused = status.replace(
-        global_model=result.model,
-        evaluated_round=result.round,
-        metrics=result.metrics,
-        from_counts=result.from_counts,
-        label_scores=result.label_scores,
-        spread=result.spread,
-        baselines=status.baselines if is_compared else None,
-    )
-    return training.replace(status=focused)

@@ -4,12 +4,10 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Self
 
-from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
-from fedoperator.api.training import Training
 from fedoperator.verdicts import coverage
-from fedoperator.verdicts.result import ModelScores, find_scores
+from fedoperator.verdicts.result import ModelScores
 from fedtrain.contract import drop_memorization
 
 OVER_RECORDS = "over all records"
@@ -39,10 +37,6 @@ class Totals:
     def from_scores(cls, scores: ModelScores) -> Self:
         unweighted = scores.coverage is not None and scores.coverage.unweighted
         return cls(scores.metrics, scores.from_counts, scores.has_one_evaluator, unweighted)
-
-    @classmethod
-    def from_training(cls, training: Training, rounds: Iterable[FederatedRound] = ()) -> Self:
-        return cls.from_scores(find_scores(training, training.status.evaluated_round or 0, rounds))
 
     def describe(self, metric: str) -> str:
         """`over all records`, `mean over participants`, or "" for a single evaluator."""
