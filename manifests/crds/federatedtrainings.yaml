@@ -6219,14 +6219,25 @@ spec:
                 type: array
                 description: Who has scored the best, the last and the last evaluated model.
                 x-kubernetes-list-type: atomic
-              absentUntil:
-                maxProperties: 1000
+              firstUpdates:
+                description: The round of each participant's first accepted update, or 0 if it has
+                  had none.
+                properties:
+                  since:
+                    description: The first round that is on record. Earlier updates count as its own.
+                    type: integer
+                  usual:
+                    description: The round for all participants that `others` omits, which keeps a
+                      large status small.
+                    type: integer
+                  others:
+                    description: The round for each of the other participants.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: integer
                 type: object
-                x-kubernetes-map-type: atomic
-                description: For each participant that missed round 1, the last round whose model
-                  has no update from it.
-                additionalProperties:
-                  type: integer
               personalized:
                 description: Each metric before and after the fine-tuning by spec.personalization.fineTune.
                 maxProperties: 20

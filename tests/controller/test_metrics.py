@@ -353,6 +353,7 @@ def test_the_result_has_its_own_round_score_and_caveats(telemetry, result, numbe
         "caveat=missing_updates": 0,
         "caveat=worse_than_initial": 1,
         "caveat=not_compared": 0,
+        "caveat=truncated": 0,
     }
 
 

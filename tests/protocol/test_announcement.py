@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from fedoperator.api.score_status import FirstUpdates
 from fedoperator.api.status import Result
 from fedoperator.protocol.announcement import Announcement
 from tests.support.rounds.flawed_result import finish_flawed
@@ -27,7 +28,7 @@ def test_the_final_model_is_the_result() -> None:
 def test_sites_learn_how_many_a_result_lacks_but_neither_names_nor_scores() -> None:
     def announce(accuracy: tuple[float, ...]) -> Announcement:
         training = finish_flawed(accuracy).training
-        status = training.status.replace(absent_until={"south": 2})
+        status = training.status.replace(first_updates=FirstUpdates(usual=1, others={"south": 3}))
         return Announcement.from_training(training.replace(status=status))
 
     fallen, risen = announce((0.95, 0.6, 0.9, 0.5)), announce((0.1, 0.2, 0.4, 0.3))

@@ -10,6 +10,7 @@ from fedoperator.api.round import Contributions, FederatedRound, RoundSpec
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.attempts import result_parsing
+from fedoperator.rounds.model import card_facts
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.status import result_fields
 from fedoperator.verdicts.better_round import find_better
@@ -31,7 +32,7 @@ SINCE_0_8 = {
         "betterRound",
         "displaced",
     ),
-    *("coverage", "absentUntil", "resultScore", "resultRecords", "unconfirmedTarget"),
+    *("coverage", "firstUpdates", "resultScore", "resultRecords", "unconfirmedTarget"),
 }
 
 
@@ -99,16 +100,20 @@ def test_with_nobody_in_common_the_newer_round_wins_and_says_so():
     training = scoring((0.9, FAILS), (FAILS, 0.5), **BEST).run_to_end().training
     result = find_result(training)
     assert (result.round, result.uncompared_round) == (2, 1)
-    assert all(caveat in training.status.message for caveat in list_caveats(result))
+    card = dict(card_facts.collect(training, 2).verdict)
+    missing, uncompared = list_caveats(result)
+    for text in (training.status.message, card["Caveat"]):
+        assert missing in text
+        assert uncompared in text
     assert training.status.result_score == "accuracy=0.5 (round 2, 1 of 2 evaluators)"
 
 
 @pytest.mark.parametrize(
     ("score", "last", "reason"),
-    [(NAN, 2, "NotFinite"), (WITHHELD, 3, "MetricMissing"), (FAILS, 3, "ScriptFailed")],
+    [(NAN, 2, "NotFinite"), (WITHHELD, 4, "MetricMissing"), (FAILS, 4, "ScriptFailed")],
 )
 def test_a_round_without_any_score_uses_patience_only_for_nan(score, last, reason):
-    cluster = scoring(*[(score, score)] * 3, stop={"metric": "accuracy", "patience": 2})
+    cluster = scoring(*[(score, score)] * 4, stop={"metric": "accuracy", "patience": 2})
     assert cluster.run_to_end().training.status.round == last
     assert set(list_reasons(cluster)) == {reason}
 
@@ -184,7 +189,7 @@ def test_a_training_that_an_older_version_finished_gets_its_column():
 
 @pytest.mark.thorough
 def test_the_status_of_a_thousand_participants_grows_by_at_most_256_kib():
-    """The names are as long as they can be, and all but one participant has yet to train."""
+    """The names are as long as they can be, and each round brings new contributors."""
     names = [f"h{number:039d}" for number in range(1000)]
     training = a_training(
         [{"name": name} for name in names],
@@ -198,7 +203,9 @@ def test_the_status_of_a_thousand_participants_grows_by_at_most_256_kib():
         status = RoundStatus(
             phase="Published",
             global_model=GlobalModel(round=number, path="global", digest="sha256:0"),
-            participants=[TaskStatus(name=names[0], state="Accepted")],
+            participants=[
+                TaskStatus(name=name, state="Accepted") for name in names[: 250 * number]
+            ],
             evaluation=[
                 TaskStatus(name=name, state="Reported", samples=10**5, metrics=metrics)
                 for name in names

@@ -109,6 +109,22 @@ class Coverage(StatusModel):
     """The evaluators that get a truncated adapter."""
 
 
+class FirstUpdates(StatusModel):
+    """The round of each participant's first accepted update, or 0 if it has had none."""
+
+    since: int = 1
+    """The first round that is on record. Earlier updates count as its own."""
+
+    usual: int = 0
+    """The round for all participants that `others` omits, which keeps a large status small."""
+
+    others: Annotated[dict[str, int], ByName] = {}
+    """The round for each of the other participants."""
+
+    def find_round(self, name: str) -> int:
+        return self.others.get(name, self.usual)
+
+
 class EarlierScores(StatusModel):
     """Each evaluator's last score before this round. If one misses this round's evaluation, that
     score decides whether the mean reaches stop.target."""

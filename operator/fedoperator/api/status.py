@@ -18,7 +18,7 @@ from fedoperator.api.base import (
 from fedoperator.api.baseline_status import Baselines
 from fedoperator.api.guarantee import GuaranteeStatus
 from fedoperator.api.label_scores import LabelScores
-from fedoperator.api.score_status import BetterRound, ByName, Coverage, RoundScore
+from fedoperator.api.score_status import BetterRound, Coverage, FirstUpdates, RoundScore
 
 MAX_ABANDONED = 100
 """A training fails once it has abandoned this many rounds."""
@@ -364,9 +364,7 @@ class TrainingStatus(StatusModel):
     coverage: Annotated[list[Coverage], Field(max_length=4)] | None = None
     """Who has scored the best, the last and the last evaluated model."""
 
-    absent_until: Annotated[dict[str, int], ByName] | None = None
-    """For each participant that missed round 1, the last round whose model has no update from
-    it."""
+    first_updates: FirstUpdates | None = None
 
     personalized: Annotated[dict[str, PersonalizedMetric], Field(max_length=20)] = {}
     """Each metric before and after the fine-tuning by spec.personalization.fineTune."""

@@ -20,9 +20,8 @@ from fedoperator.common.formatting import seconds_between, truncate
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.scores import evaluation
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.tracking.caveat_counts import count_caveats
 from fedoperator.verdicts import guarantee, memorization
-from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts.caveats import count_caveats, list_caveats
 from fedoperator.verdicts.result import Result, find_result
 from fedtrain import contract
 

@@ -45,15 +45,21 @@ def select_initial(baselines: Baselines, from_counts: Collection[str]) -> dict[s
     return initial
 
 
-def _judge(spec: TrainingSpec, measured: Measured) -> Fall | None:
-    for name in main_metric.rank(measured.models, spec):
-        criterion = main_metric.find_criterion(name, spec)
-        found = gain.compare(measured, criterion, "initial") if criterion else None
-        if found is None:
-            continue
-        if not found.is_behind:
-            return None
-        return Fall(
-            metric=name, value=found.together, initial=found.other, may_be_chance=not found.is_worse
-        )
+def compare_with_initial(measured: Measured, goal: main_metric.Goal) -> gain.Gain | None:
+    """The comparison by the main metric, if the shared model is behind the initial one."""
+    for name in main_metric.rank(measured.models, goal):
+        criterion = main_metric.find_criterion(name, goal)
+        if criterion and (found := gain.compare(measured, criterion, "initial")):
+            return found if found.is_behind else None
     return None
+
+
+def _judge(spec: TrainingSpec, measured: Measured) -> Fall | None:
+    if (found := compare_with_initial(measured, spec)) is None:
+        return None
+    return Fall(
+        metric=found.criterion.metric,
+        value=found.together,
+        initial=found.other,
+        may_be_chance=not found.is_worse,
+    )

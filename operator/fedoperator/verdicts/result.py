@@ -29,8 +29,8 @@ class ModelScores(Model):
         coverage: Who scored it, on how many records, and how means are weighted, if that is known.
         missing_evaluators: Those who did not score it, like `north (Late)`.
         has_one_evaluator: Whether the metrics are those of a sole evaluator, and so no totals.
-        contributors, absent: The participants with and without an update in it. Both are empty if
-            that is not known.
+        contributors, absent: The spec's participants with and without an update in it. Both are
+            empty if that is not known.
         baselines: The baselines, with this model's scores as `together`, if they are known.
         truncated: The evaluators who scored only the part of it that fits their `adapterRank`.
         fall: How it is worse than the initial model, if it is.
@@ -166,9 +166,9 @@ def _list_absent(
 ) -> list[str] | None:
     if number == 0:
         return None
-    names, absent_until = training.spec.by_name.keys(), training.status.absent_until
-    if absent_until is not None:
-        return sorted(name for name in names if absent_until.get(name, 0) >= number)
+    names, first = training.spec.by_name.keys(), training.status.first_updates
+    if first is not None and number >= first.since:
+        return sorted(name for name in names if not 0 < first.find_round(name) <= number)
     if record is not None and record.contributors is not None:
         return sorted(names - record.contributors)
     return None

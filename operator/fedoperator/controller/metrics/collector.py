@@ -27,8 +27,8 @@ from fedoperator.controller.metrics.definitions import TRAINING_LABELS, TRAINING
 from fedoperator.controller.work_queue import Key
 from fedoperator.rounds.observed import DOWNLOADING, UPLOADING
 from fedoperator.rounds.participants import quarantine
-from fedoperator.tracking.caveat_counts import count_caveats
 from fedoperator.verdicts import guarantee, main_metric
+from fedoperator.verdicts.caveats import count_caveats
 from fedoperator.verdicts.result import find_headline
 from fedtrain.contract import BUDGET_SPENT
 

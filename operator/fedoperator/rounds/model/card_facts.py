@@ -20,6 +20,9 @@ def collect(
     scores = find_scores(training, number, rounds)
     metrics, totals = drop_memorization(scores.metrics), Totals.from_scores(scores)
     checked = memorization.count_checked(training, number)
+    verdict = _list_choice_rows(training, number) + _list_verdict_rows(spec, scores)
+    if caveats := list_caveats(scores):
+        verdict.append(["Caveat", "; ".join(caveats)])
     return TrainingFacts(
         name=training.name,
         privacy=guarantee.describe_record(training),
@@ -30,9 +33,7 @@ def collect(
         system_prompt=spec.recipe.system_prompt if spec.recipe else None,
         settings=spec.recipe.describe_options() if spec.recipe else None,
         participants=sorted(spec.by_name),
-        verdict=_list_choice_rows(training, number)
-        + _list_verdict_rows(spec, scores)
-        + [["Caveat", text] for text in list_caveats(scores)],
+        verdict=verdict,
         labels=_tabulate(scores.label_scores) if scores.label_scores else None,
     )
 

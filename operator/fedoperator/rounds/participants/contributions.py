@@ -3,9 +3,11 @@
 Each round carries the names so far, because `decide` sees only the latest rounds.
 """
 
+import statistics
 from collections.abc import Iterable, Sequence
 
 from fedoperator.api.round import MAX_CONTRIBUTORS, Contributions, FederatedRound, Rounds
+from fedoperator.api.score_status import FirstUpdates
 from fedoperator.api.status_text import Success
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first
@@ -38,17 +40,25 @@ def track(rnd: FederatedRound) -> tuple[set[str], set[str]] | None:
     return accepted, lost - accepted
 
 
-def track_absence(training: Training, rounds: Rounds) -> dict[str, int] | None:
-    """The new status.absentUntil, which tells for any model who has no update in it."""
-    spec, found = training.spec, training.status.absent_until
+def track_first_updates(training: Training, rounds: Rounds) -> FirstUpdates | None:
+    """The new status.firstUpdates, which tells for any model who has no update in it."""
+    known = training.status.first_updates
     for number, rnd in sorted(rounds.items()):
         # A round that was deleted and recreated has forgotten its participants.
-        if not (rnd.status.is_over and rnd.status.participants) or rnd.contributors is None:
+        if not (rnd.status.is_over and rnd.status.participants):
             continue
-        found = dict(found or {})
-        for name in list_absent(spec, rnd):
-            found[name] = max(number, found.get(name, 0))
-    return None if found is None else {name: found[name] for name in _limit(spec, found)}
+        if (contributors := rnd.contributors) is None:
+            return None
+        known = known or FirstUpdates(since=number)
+        # Removed participants stay on record, because they may return.
+        names = _limit(training.spec, {*training.spec.by_name, *contributors})
+        first = dict.fromkeys(names, 0)
+        for name in contributors.intersection(names):
+            first[name] = known.find_round(name) or number
+        usual = statistics.mode(first.values())
+        others = {name: one for name, one in first.items() if one != usual}
+        known = known.replace(usual=usual, others=others)
+    return known
 
 
 def _limit(spec: TrainingSpec, names: Iterable[str]) -> list[str]:

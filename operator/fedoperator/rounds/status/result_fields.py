@@ -27,7 +27,7 @@ def update(training: Training, rounds: Rounds) -> TrainingStatus:
         kept=ranking.rank_kept(training, rounds),
         ranked_rounds=ranking.list_ranked(training, rounds),
         unconfirmed_target=target.describe_unconfirmed(training, rounds),
-        absent_until=contributions.track_absence(training, rounds),
+        first_updates=contributions.track_first_updates(training, rounds),
     )
     status = status.replace(
         leader=ranking.track_leader(training, training.replace(status=status), rounds),

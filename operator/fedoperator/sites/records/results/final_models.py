@@ -17,7 +17,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.files import open_regular
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.sites.records.results import lines
-from fedoperator.verdicts import gain, main_metric
+from fedoperator.verdicts import gain, regression
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import TrainingFacts
@@ -69,11 +69,7 @@ class Figures(StatusModel):
     def find_fall(self, own: Criterion | None) -> gain.Gain | None:
         """How the final model is behind the initial one by the main metric, if it is."""
         measured = Measured(initial=self.initial, together=self.together, records=self.records)
-        for name in main_metric.rank(measured.models, own):
-            criterion = main_metric.find_criterion(name, own)
-            if criterion and (found := gain.compare(measured, criterion, "initial")):
-                return found if found.is_behind else None
-        return None
+        return regression.compare_with_initial(measured, own)
 
 
 def describe_falls(figures: Mapping[str, Figures], goal: Criterion | None) -> list[str]:
