@@ -37,8 +37,11 @@ def judge(
 
 
 def describe(better: BetterRound) -> str:
-    last = "NaN or infinity" if better.last_value is None else f"{better.last_value:.4g}"
-    scores = f"{better.metric} {better.value:.4g} instead of {last}"
+    scores = f"{better.metric} {better.value:.4g}"
+    if better.last_value is None:
+        scores += ", whereas an evaluator got NaN or infinity for the last model"
+    else:
+        scores += f" instead of {better.last_value:.4g}"
     if better.evaluators is not None:
         scores += f", at the {pluralize(better.evaluators, 'evaluator')} that scored both"
     return f"round {better.round} was better ({scores})"

@@ -66,7 +66,8 @@ def describe_not_finite(number: int, status: RoundStatus) -> str:
         return ""
     return (
         f"round {number}: the totals leave out scores that are NaN or infinite "
-        f"({join_first(spoiled, _MAX_NAMES)}); check the learning rate and the test records"
+        f"({join_first(spoiled, _MAX_NAMES)}), and in a ranking by such a metric, the round "
+        "loses to one without them; check the learning rate and the test records"
     )
 
 

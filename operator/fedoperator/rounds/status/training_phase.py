@@ -21,6 +21,7 @@ from fedoperator.rounds.scores import (
     evaluation,
     evaluation_only,
     personalization,
+    target,
 )
 from fedoperator.rounds.status import blockers, result_fields, status_fields, stuck_tasks
 from fedoperator.verdicts.caveats import list_caveats
@@ -76,7 +77,11 @@ def _describe_success(training: Training, rounds: Rounds) -> Problem:
     text += f", {abandoned} abandoned" if abandoned else ""
     if lost := status_fields.count_lost_updates(training, rounds):
         text += f"; {pluralize(lost, 'update')} {'was' if lost == 1 else 'were'} lost"
-    text += f"; spec.stop on {spec.stop.metric} was met" if early and spec.stop else ""
+    if early and spec.stop:
+        is_met = target.is_met(spec, rounds[max(rounds)])
+        text += (
+            f"; spec.stop on {spec.stop.metric} {'was met' if is_met else 'ran out of patience'}"
+        )
     text += _describe_result(training, rounds)
     return Problem(reason="StoppedEarly" if early else "AllRoundsDone", message=text)
 
@@ -90,7 +95,7 @@ def _describe_result(training: Training, rounds: Rounds) -> str:
     if result is not None and result.round > 0:
         if result.absent == contributions.list_absent(training.spec, rounds[max(rounds)]):
             result = result.replace(absent=[])  # the message begins with them
-        caveats = ", and ".join(list_caveats(result))
+        caveats = ", and was ".join(list_caveats(result))
         if result.chosen_by is not None:
             text = f"the result is the model of round {result.round}"
             clauses.append(f"{text}, which was {caveats}" if caveats else text)
