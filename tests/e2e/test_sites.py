@@ -388,6 +388,52 @@ def test_a_hospitals_pods_stay_between_tasks_until_it_withdraws(hospital, claims
     stack.kubectl("delete", "fedt", "warm", "-n", NAMESPACE)
 
 
+COUNTS_STEPS = """
+import os, time
+import numpy as np
+from fedtrain import rounds
+
+model = {"w": np.zeros(2, np.float32)}  # the steps after the withdrawal, and before it
+for rnd in rounds(model):
+    is_wrong = not os.listdir(rnd.scratch)
+    (rnd.scratch / "has-run").touch()
+    for step in range(rnd.resume(every=1).get("done", 0), 600 if is_wrong else 20):
+        model["w"][int(is_wrong)] += 1
+        rnd.step(done=step + 1)
+        time.sleep(is_wrong)
+    rnd.submit(samples=20, metrics={"right": float(model["w"][0]), "wrong": float(model["w"][1])})
+"""
+
+
+@for_release  # sites/agent/test_unsent_work.py tests the sweep without containers
+def test_a_checkpoint_on_a_scratch_claim_is_not_resumed_after_a_withdrawal(hospital, claims):
+    name, image = "undone.hospital-a", stack.load_script("05-sites")
+    training = a_training(
+        "",
+        rounds=1,
+        trainer={"image": image, "command": ["python", "-c", COUNTS_STEPS]},
+        participants=[{"name": "hospital-a", "site": "hospital-a"}],
+        quorum={"deadline": "1h"},
+        evaluation=None,
+    )
+    training["metadata"]["name"] = "undone"
+    stack.apply(training)
+    wait_until("the hospital is asked", lambda: consent(hospital, name).get("state") == "Asked")
+    answer = ("consent", name, "-n", SITE)
+    fedtrain(hospital.kubeconfig, *answer, "--data=ct-scans", "--scratch=scratch", typed="y\n")
+    logs = ("logs", "job/undone-train-1-hospital-a-1", "-n", SITE)
+    wait_until("it has a checkpoint", lambda: "was saved" in hospital(*logs)[1], pause=2)
+
+    fedtrain(hospital.kubeconfig, *answer, "--refuse")
+    assert "rnd.state stays" in fedtrain(hospital.kubeconfig, *answer, typed="y\n")
+    wait_until("the training has succeeded", lambda: status_of("undone")["phase"] == "Succeeded")
+    logged = fedtrain(hospital.kubeconfig, "site", "log", "-n", SITE)
+    assert re.search(r"work discarded +undone\.hospital-a", logged), logged
+    (sent,) = re.findall(r"result +undone\.hospital-a .*Train.*", logged)
+    assert "right 20" in sent
+    assert "wrong 0" in sent
+
+
 @for_release
 def test_an_owner_and_a_coordinator_use_their_web_pages(hospital, claims, reader):
     image, name = stack.load_script("05-sites"), "paged.hospital-a"

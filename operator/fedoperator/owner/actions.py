@@ -94,7 +94,8 @@ class Actions:
         self._check_answer(consent, spec, typed)
         if spec != consent.spec:
             answer.save(self.site, consent, spec, is_refusal=False)
-        return f"the next tasks of {consent.name} use these settings"
+        said = f"the next tasks of {consent.name} use these settings"
+        return answer.add_consequences(said, consent, spec)
 
     def keep_draft(self, typed: Typed) -> str:
         self._read_draft(self._read(typed), typed, datetime.now(UTC))

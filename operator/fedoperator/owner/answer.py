@@ -3,7 +3,7 @@
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.site import Site
-from fedoperator.sites.records.consent import specs
+from fedoperator.sites.records.consent import data_terms, specs
 from fedoperator.sites.records.consent.coverage import Consent
 
 
@@ -30,7 +30,17 @@ def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> 
         site.update(asked.name, answer)
     except OSError as error:
         raise UsageError(_explain_failure(site, asked, error)) from error
-    return f"{asked.name} {outcome}"
+    return add_consequences(f"{asked.name} {outcome}", asked, spec)
+
+
+def add_consequences(said: str, old: Consent, spec: ConsentSpec) -> str:
+    """Add what happens to earlier work, if `spec` allows a training again or changes its data."""
+    before = old.spec.allow or old.status.allowed
+    if spec.allow is None or before is None or before.training != spec.allow.training:
+        return said
+    if not data_terms.have_changed(old.spec, spec):
+        return said
+    return f"{said}\n{data_terms.describe_consequences(spec)}"
 
 
 def _explain_failure(site: Site, asked: Consent, error: OSError) -> str:

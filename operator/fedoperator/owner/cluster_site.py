@@ -2,7 +2,6 @@
 
 import base64
 from collections.abc import Callable
-from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from fedoperator.owner import allowlist_sync, claim_reader
 from fedoperator.owner.ledger.commands import build_arguments
 from fedoperator.owner.site import KEY_FILE, Site, Snapshot
 from fedoperator.runtime import roster_terms
-from fedoperator.sites.records.consent import blockers, coverage, roster_check
+from fedoperator.sites.records.consent import blockers, coverage, revisions, roster_check
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.storage import CLAIM
 from fedtrain.contract import ROSTER_FILE
@@ -162,8 +161,7 @@ class ClusterSite(Site):
     def save(self, name: str, spec: ConsentSpec) -> None:
         """Answer the consent last returned by `read`, then update the allowlist. Raises UsageError
         if that fails, for example because the consent has changed since."""
-        answered = replace(Consent(name=name), spec=spec).to_object()
-        self._replace_spec(answered["spec"], is_refusal=spec.refuse is not None)
+        self._replace_spec(name, spec)
         try:
             allowlist_sync.update(self.server)
         except ApiError as error:
@@ -182,14 +180,17 @@ class ClusterSite(Site):
                     raise
         return None
 
-    def _replace_spec(self, spec: Document, *, is_refusal: bool) -> None:
+    def _replace_spec(self, name: str, spec: ConsentSpec) -> None:
         """The agent counts every task in the status, so a conflict alone voids no answer."""
-        document = self._document
+        document, is_refusal = self._document, spec.refuse is not None
+        old = coverage.parse_consent(name, document)[0].spec
+        answer = Consent(name=name, spec=spec).to_object()["spec"]
         path = self.server.resource_path(PLURAL, document["metadata"]["name"])
         seen = _select_terms(document, is_refusal=is_refusal)
         for tries_left in reversed(range(_TRIES)):
+            metadata = revisions.count_edit(document["metadata"], old, spec)
             try:
-                self.server.replace({**document, "spec": spec}, PLURAL)
+                self.server.replace({**document, "metadata": metadata, "spec": answer}, PLURAL)
             except ApiError as error:
                 may_retry = error.status == HTTPStatus.CONFLICT and tries_left
                 latest = self.server.read(path) if may_retry else None

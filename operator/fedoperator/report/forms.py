@@ -99,7 +99,10 @@ def render_answer(live: Live, form: RequestForm, *, has_passed: bool = False) ->
 
 def render_change(live: Live, form: RequestForm) -> Raw:
     """The folded settings of an allowed training."""
-    question = f"Use these settings for the next tasks of {form.name}?"
+    question = (
+        f"Use these settings for the next tasks of {form.name}? "
+        "If they change the data or how it is read, unsent work is discarded."
+    )
     button = _render_button(f"{live.root}site/change", "Save settings", question, "primary")
     inside = _render_settings(live, form, "change", button)
     return markup.collapsible("Change settings", inside, key=f"settings-{form.name}")

@@ -69,6 +69,8 @@ class Checkpointer:
     secret: str = ""
     frozen: "FrozenBase | None" = None
     stopped: bool = False
+    data: str | None = None
+    """A recipe's digest of its files and of how it reads them. Only checkpoints may contain it."""
     _folder: Path | None = None
     _metadata: dict[str, Any] = field(default_factory=dict)
     """The training, round, participant and global model that a checkpoint must belong to."""
@@ -224,6 +226,8 @@ class Checkpointer:
         tensors, contents = self._contents.collect()
         own = {"contents": contents, "generators": generators}
         metadata = {**self._metadata, "steps": self._steps, "progress": progress}
+        if self.data is not None:
+            metadata["data"] = self.data
         try:
             target = self._folder / str(self._steps)
             storage.write(target, self.ranks, tensors=tensors, rank_objects=own, metadata=metadata)
@@ -250,6 +254,8 @@ class Checkpointer:
                 saved = storage.read(folder, self.ranks)
                 if any(saved.metadata.get(name) != value for name, value in self._metadata.items()):
                     raise CheckpointError("it belongs to another round")
+                if saved.metadata.get("data", self.data) != self.data:  # none before 0.8.0
+                    raise CheckpointError("the data files or their settings have changed")
                 self._restore(saved, contents)
             except CheckpointError as error:
                 self.ranks.log(f"ignoring the checkpoint of step {folder.name}: {error}")

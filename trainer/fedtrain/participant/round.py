@@ -405,6 +405,11 @@ def end_checkpoints(rnd: Round) -> None:
     rnd._checkpointer.close(submitted=True)
 
 
+def bind_checkpoints(rnd: Round, data: str) -> None:
+    """For a recipe: resume only what was trained on the data with this digest; collective."""
+    rnd._checkpointer.data = rnd._checkpointer.ranks.broadcast(data)
+
+
 def count_earlier_steps(rnd: Round, steps: int) -> None:
     """For a recipe whose round continues after `steps` that no checkpoint has counted."""
     rnd._checkpointer.skip_to(steps)

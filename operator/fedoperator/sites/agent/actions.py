@@ -18,6 +18,7 @@ from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, NextStep, TaskState
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.upload import upload_output
+from fedoperator.sites.agent.unsent import guard
 from fedoperator.sites.records import nofollow, storage
 from fedoperator.sites.records.consent.coverage import Consent
 
@@ -82,6 +83,8 @@ def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:
 
     if not agent.requests.can_start(name := f"start {offer.id}"):
         return False
+    if (problem := guard.admit(agent, offer, consent)) is not None:
+        return postpone(problem, POLL_INTERVAL)
     agent.remove_unneeded()  # such as the previous model, now that the next one is here
     if (shortage := disk_space.find_shortage(agent.folder, offer)) is not None:
         return postpone(shortage, _DISK_RETRY_DELAY)
@@ -93,6 +96,7 @@ def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:
         return postpone(problem, POLL_INTERVAL)
     try:
         storage.remove_key_holder_output(agent.folder, offer)
+        storage.forget_lost_upload(agent.folder, offer)
         storage.make_folders(agent.folder, offer)
         with agent.recorder.record_task(offer, consent):
             agent.runner.start(offer, consent)
@@ -115,6 +119,9 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
     record, spec, folder = agent.records[offer.id], consent.spec, agent.folder
     if not agent.requests.can_start(name := f"upload {offer.id}"):
         return
+    record.unrecorded = guard.admit(agent, offer, consent)
+    if record.unrecorded is not None:
+        return
     agent.results.record_task(offer, spec.give)
     if (problem := privacy_ledgers.clear_upload(folder, offer, spec.give)) is None:
         metrics = None if spec.leaves is None else spec.leaves.metrics
@@ -130,6 +137,8 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
     if problem is None:
         record.unrecorded = agent.recorder.record_upload(offer, consent, output)
         record.unrecorded = record.unrecorded or agent.renew_token()
+        # The checks above take time, in which the owner may have withdrawn.
+        record.unrecorded = record.unrecorded or guard.admit(agent, offer, consent)
     else:
         record.unrecorded = agent.recorder.record_withheld(offer, consent, problem)
     if record.unrecorded is not None:

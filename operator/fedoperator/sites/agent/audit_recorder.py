@@ -68,7 +68,7 @@ class AuditRecorder:
         """Record what the owner has changed, and update `status.log`. Raises ClusterError."""
         self._unused = {name: one for name, one in self._unused.items() if name in offered}
         try:
-            consents = self._record_changes()
+            consents = self.record_changes()
             # If the owner is changing the consent just now, the next poll tries again.
             with contextlib.suppress(UsageError, errors.Conflict, errors.Gone):
                 self._save_mark(consents)
@@ -80,7 +80,7 @@ class AuditRecorder:
     def record_decisions(self) -> None:
         """Record what the owner has changed, without waiting for the next poll."""
         try:
-            self._record_changes()
+            self.record_changes()
         except OSError as error:
             self._show_error(error)
 
@@ -116,8 +116,8 @@ class AuditRecorder:
             return error.problem
         return None
 
-    def _record_changes(self) -> list[Consent]:
-        """Returns the valid consents."""
+    def record_changes(self) -> list[Consent]:
+        """Like `record_decisions`, but returns the valid consents, and raises OSError."""
         consents = self._consents.read_all()
         for name in sorted(consents.keys() | self._load_decisions().keys()):
             self._record_decision(name, consents.get(name, Consent(name=name)))

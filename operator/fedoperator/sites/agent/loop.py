@@ -37,6 +37,7 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_devices, format_status
 from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
+from fedoperator.sites.agent.unsent import guard
 from fedoperator.sites.records import probe_notes
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.sites.records.consent.shown_request import OTHER_FOLDER_WARNING, RESTORE_WARNING
@@ -46,8 +47,17 @@ _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _GPU_INTERVAL = 300.0  # between counts of the GPUs
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER = "cluster", "second agent", "notices", "ledger"
-_ROSTER, _GPUS = "roster", "GPUs"
-_TOPICS = {GATEWAY, REPORTS, _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER, live_progress.TOPIC}
+_ROSTER, _GPUS, _UNSENT = "roster", "GPUs", "unsent"
+_TOPICS = {
+    GATEWAY,
+    REPORTS,
+    _CLUSTER,
+    _SECOND_AGENT,
+    _NOTICES,
+    _LEDGER,
+    _UNSENT,
+    live_progress.TOPIC,
+}
 """The terminal's topics, besides offer ids."""
 
 
@@ -69,6 +79,7 @@ def poll(agent: Agent) -> bool:
         _stop_tasks_without_consent(agent)
         changed |= agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
         agent.terminal.set_status(_LEDGER, escape.line(agent.copies.poll(agent.runner.statuses())))
+        agent.terminal.set_status(_UNSENT, escape.line(guard.poll(agent)))
         _sweep(agent)
         _recount_gpus(agent)
         if agent.duplicate_error:
@@ -92,6 +103,7 @@ def watch_consents(agent: Agent) -> None:
     """Act on a withdrawal while the stopping agent waits for checkpoints, and sends nothing."""
     _stop_tasks_without_consent(agent)
     agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
+    agent.terminal.set_status(_UNSENT, escape.line(guard.poll(agent)))
     agent.recorder.record_decisions()
 
 
@@ -123,6 +135,8 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
         is_history = has_run and name not in newest and task is not None and task.is_finished
         if task is not None and (offer := task.offer) is not None and not is_history:
             decision = agent.consents.check(offer, datetime.now(UTC), is_newest=name in newest)
+            if workload is not None and not decision.lacks_consent and guard.is_void(agent, offer):
+                continue
         state = observe.observe_task(agent, name, workload, decision)
         step = next_step(state)
         agent.terminal.set_status(name, format_status(name, state, step, agent.consents.flags))

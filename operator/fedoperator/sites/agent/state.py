@@ -25,6 +25,7 @@ from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.unsent.origins import Origin, Worker
 from fedoperator.sites.records import base_cache, storage
 from fedoperator.sites.records.restores import Tokens
 from fedtrain.contract import ProgressRecord
@@ -102,6 +103,7 @@ class Agent:
         takes_progress: As in the `Listing`.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
         checks: The owner's trials, which run and clean up tasks of their own.
+        origins: What `unsent.guard` knows about each participant's work, once it has read that.
         swept_at: When the agent started or last looked for unused files, in monotonic seconds.
         shown_at: When it last read the progress of its tasks for the owner.
         written_at: When it last wrote that to each FederatedConsent, if that is recent.
@@ -129,6 +131,7 @@ class Agent:
     takes_progress: bool = False
     verified: dict[tuple[str, str | None], base_cache.FileStats] = field(default_factory=dict)
     checks: Checks = field(default_factory=Checks)
+    origins: dict[Worker, Origin] | None = None
     swept_at: float = field(default_factory=time.monotonic)
     shown_at: float | None = None
     written_at: dict[str, float] = field(default_factory=dict)

@@ -13,6 +13,7 @@ import uuid
 from collections.abc import Collection
 from pathlib import Path
 
+from fedoperator.common import files
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import nofollow
@@ -174,6 +175,14 @@ def remove_key_holder_output(folder: RunDir, offer: Offer) -> None:
     report that again, although a restored coordinator is asking about another set."""
     if offer.task.role is Role.OPEN:
         nofollow.remove(folder.exchange, output_folder(folder, offer))
+
+
+def forget_lost_upload(folder: RunDir, offer: Offer) -> None:
+    """Keep a task's next output from completing the chunks that were sent of a deleted one."""
+    state_file = upload_state_file(folder, offer)
+    if state_file.exists() and not has_output(folder, offer):
+        state_file.unlink(missing_ok=True)
+        files.sync_directory(state_file.parent)
 
 
 def make_folders(folder: RunDir, offer: Offer) -> None:

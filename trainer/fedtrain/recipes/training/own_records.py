@@ -1,5 +1,7 @@
 """A participant's records, which are read on first use, and the warnings for their owner."""
 
+import hashlib
+import json
 import os
 from pathlib import Path
 from typing import Any
@@ -58,6 +60,19 @@ class OwnRecords:
             with tracker.interrupt(Stage.READING):
                 self._prepared[split] = self._recipe.prepare_records(split.records)
         return self._prepared[split]
+
+    def compute_fingerprint(self, split: Split) -> str:
+        """A digest of a split's files, and of the settings that make records and people of them."""
+        settings = self._recipe.settings
+        parts = [
+            split.files.digest,
+            split.files.images,
+            sorted(settings.columns),
+            settings.one_record_per_patient,
+            settings.hold_out,
+            settings.encoding,
+        ]
+        return hashlib.sha256(json.dumps(parts).encode()).hexdigest()
 
     def create_encoder(self, *, training: bool) -> Encoder[Any, Any]:
         recipe, context = self._recipe, self._context

@@ -8,7 +8,7 @@ import fedtrain
 from fedtrain.contract import NO_IMAGES
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
-from fedtrain.participant.round import Round
+from fedtrain.participant.round import Round, bind_checkpoints
 from fedtrain.recipes.data import Split
 from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.evaluation import measure, measure_privately
@@ -42,6 +42,7 @@ class Tasks(ABC):
         if warning := recipe.order.find_warning(rnd, settings, len(split.records), context):
             self._records.warn(warning)
         publish_files(split)
+        bind_checkpoints(rnd, self._records.compute_fingerprint(split))
         self._train_round(rnd, split, settings)
 
     def evaluate(self, _: Any) -> dict[str, Any]:

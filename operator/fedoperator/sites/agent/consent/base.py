@@ -17,6 +17,7 @@ from fedoperator.sites.records import restores
 from fedoperator.sites.records.consent import blockers, earlier, shared_noise, shown_request
 from fedoperator.sites.records.consent.blockers import Reason, lack_consent
 from fedoperator.sites.records.consent.coverage import Consent, find_blockers
+from fedoperator.sites.records.consent.data_terms import Revision
 from fedoperator.sites.records.consent.recipe_command import check_answers
 from fedtrain.contract import Role
 
@@ -70,6 +71,9 @@ class ConsentStore(Protocol):
 
     def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
         """Whether the site has an identity for the offer's roster."""
+
+    def read_revision(self, consent: Consent) -> Revision:
+        """The latest revision of a consent, which may have been deleted. Raises OSError."""
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         """Record that `size` bytes are about to leave the site. Raises UsageError or OSError."""

@@ -27,13 +27,14 @@ from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.ledger.recent import RecentAnswers
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.network.check import NetworkCheck
-from fedoperator.sites.records.consent import allowlist, blockers
+from fedoperator.sites.records.consent import allowlist, blockers, revisions
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import (
     Consent,
     consent_name,
     parse_consent,
 )
+from fedoperator.sites.records.consent.data_terms import Revision
 from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import ParticipantTask, Role, strategy_info
 
@@ -129,6 +130,10 @@ class ClusterConsentStore:
 
     def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
         return offer.task.roster is not None and give.identity is not None
+
+    def read_revision(self, consent: Consent) -> Revision:
+        document = self.namespace.consents.get(consent.name)
+        return Revision() if document is None else revisions.read_metadata(document["metadata"])
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)

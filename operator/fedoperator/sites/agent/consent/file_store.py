@@ -37,12 +37,14 @@ from fedoperator.sites.records.consent import (
     person,
     prompt,
     request_text,
+    revisions,
     shown_request,
     specs,
     yaml_file,
 )
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent, consent_name
+from fedoperator.sites.records.consent.data_terms import Revision
 from fedoperator.sites.records.consent.folder import ConsentFolder
 from fedoperator.sites.records.consent.recipe_command import find_person
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
@@ -307,6 +309,14 @@ class FileConsentStore(ConsentFolder):
 
     def can_sign(self, offer: Offer, give: SiteSettings) -> bool:
         return self.roster is not None and offer.task.roster == self.roster
+
+    def read_revision(self, consent: Consent) -> Revision:
+        allow = consent.spec.allow
+        names_data = allow is None or DATA_ENV in allow.env | consent.spec.give.env
+        return Revision(
+            changes=revisions.read_changes(self._path(consent.name)),
+            inherited="" if names_data else os.environ.get(DATA_ENV, ""),
+        )
 
     def count_upload(self, offer: Offer, size: int, now: datetime) -> None:
         name = consent_name(offer)

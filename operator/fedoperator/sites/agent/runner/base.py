@@ -9,6 +9,7 @@ from fedoperator.resources.volume_conflicts import MULTI_ATTACH
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.runner.workloads import Residence
+from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records.consent.coverage import Consent
 
 
@@ -33,6 +34,11 @@ class Runner(Protocol):
     def has_processes(self, training: str, key: AttemptKey) -> bool:
         """Whether processes of a task that has failed or was stopped may still be working."""
         return False  # by default, a task's status lasts as long as they do
+
+    def drain(self, worker: Worker) -> bool:
+        """End the processes that outlast a worker's tasks, except for a key holder's opener, and
+        return whether none is left."""
+        return True
 
     def manage_idle(self, consents: ConsentStore, trainings: Container[str], now: datetime) -> bool:
         """Give waiting resident processes their next task, or end them, and return whether to poll

@@ -25,10 +25,12 @@ from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
 from fedoperator.sites.agent.runner.base import Host, Runner, is_misplaced
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence, build_pod_workload
+from fedoperator.sites.agent.unsent import leftovers, origins
+from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent, is_expired, parse_consent
-from fedtrain.contract import HUB_ENV, SITE_HUB_ENV
+from fedtrain.contract import HUB_ENV, SITE_HUB_ENV, TASK_ENV, Role
 
 
 class JobRunner(Runner):
@@ -89,7 +91,14 @@ class JobRunner(Runner):
         job["metadata"]["annotations"][labels.OFFER_ANNOTATION] = json.dumps(offer.to_document())
         for labeled in (job, job["spec"]["template"]):
             labeled["metadata"]["labels"][labels.SITE_LABEL] = self._site
+        if workload.scratch is not None and offer.task.role.traits.reads_people:
+            container = job["spec"]["template"]["spec"]["containers"][0]
+            container["command"][:0] = self._build_sweep(Worker.from_offer(offer))
         self._submit(job, owner)
+
+    def _build_sweep(self, worker: Worker) -> list[str]:
+        """What a pod with a scratch claim runs first. Only `JobHost` has the agent's records."""
+        return []
 
     def _submit(self, job: Object, owner: str) -> None:
         self._namespace.call(self._volumes.place(job))
@@ -125,14 +134,21 @@ class JobRunner(Runner):
                 cache.call(request, is_write=True)
 
     def has_processes(self, training: str, key: AttemptKey) -> bool:
+        return any(labels.attempt_key(pod) == key for pod in self._list_live_pods(training))
+
+    def drain(self, worker: Worker) -> bool:
+        """The pods of a deleted Job still save a checkpoint, or even publish an update."""
+        return not any(_works_for(pod, worker) for pod in self._list_live_pods(worker.training))
+
+    def _list_live_pods(self, training: str) -> list[Object]:
         cache, now = self._namespace, datetime.now(UTC)
         selector = f"{labels.SITE_LABEL}={self._site},{labels.TRAINING_LABEL}={training}"
-        return any(
-            labels.attempt_key(pod) == key
-            and (pod.get("status") or {}).get("phase") not in ("Succeeded", "Failed")
-            and now <= (job_status.next_pod_lost_at([pod]) or now)
+        return [
+            pod
             for pod in cache.call(cache.cluster.list_objects("Pod", cache.name, selector))
-        )
+            if (pod.get("status") or {}).get("phase") not in ("Succeeded", "Failed")
+            and now <= (job_status.next_pod_lost_at([pod]) or now)
+        ]
 
     def _read_status(self, job: Object) -> WorkloadStatus | None:
         cache, now, uid = self._namespace, datetime.now(UTC), job["metadata"]["uid"]
@@ -179,6 +195,10 @@ class JobHost(JobRunner, Host):
                 storage.admit_kubelet(self._folder, mount["subPath"])
         super()._submit(job, owner)
 
+    def _build_sweep(self, worker: Worker) -> list[str]:
+        discard = origins.read(self._folder.root, worker).discard
+        return [] if discard is None else leftovers.build_sweep(worker, discard)
+
     def record(self, outcome: WorkloadStatus) -> None:
         (self._folder.children / outcome.name).mkdir(exist_ok=True)
         status_file.write(outcome, self._folder)
@@ -193,6 +213,15 @@ class JobHost(JobRunner, Host):
             super().stop(workload)
         else:  # it has the uid of a Job that may be doing the next task
             self._folder.remove_workload(workload.name)
+
+
+def _works_for(pod: Object, worker: Worker) -> bool:
+    key = labels.attempt_key(pod)
+    if key is None or key.participant != worker.participant or key.role is Role.OPEN:
+        return False
+    # No label tells trainings of the same name apart, but the task has the uid.
+    variables = (one for part in pod["spec"]["containers"] for one in part.get("env", ()))
+    return all(worker.uid in one["value"] for one in variables if one["name"] == TASK_ENV)
 
 
 def _set_hub(job: Object, host: str, port: int) -> None:

@@ -29,6 +29,7 @@ from fedoperator.sites.agent.runner import resident_notes
 from fedoperator.sites.agent.runner.base import Host, Runner
 from fedoperator.sites.agent.runner.local_hub import Channel, LocalHub
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence
+from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records import nofollow, storage
 from fedoperator.sites.records.consent.coverage import Consent, consent_name
 from fedtrain.contract import Role, is_local_only, resident_name
@@ -223,6 +224,13 @@ class ResidentRunner(Runner):
         if any((offer.task.training, offer.key) == (training, key) for offer in ending):
             return True
         return self._host.has_processes(training, key)
+
+    def drain(self, worker: Worker) -> bool:
+        script = self._scripts.get(resident_name(Role.TRAIN, worker.consent))
+        if script is None or script.task.offer.task.uid != worker.uid:
+            return self._host.drain(worker)
+        self._end(script, _CONSENT_CHANGED, at_once=True)
+        return False
 
     def manage_idle(self, consents: ConsentStore, trainings: Container[str], now: datetime) -> bool:
         found = self._host.statuses()

@@ -20,6 +20,8 @@ EVENTS = frozenset({GIVEN, CHANGED, WITHDRAWN, REFUSED})
 
 JOINED, ROSTER, RESTORED = "site joined", "roster accepted", "restore noticed"
 
+DISCARDED = "work discarded"
+
 DELETED, INVALID = "the consent was deleted or emptied", "the consent is invalid"
 """Reasons why a consent no longer has an answer."""
 

@@ -239,6 +239,10 @@ _SENTENCES: Mapping[str, Callable[[Entry], str]] = {
         "The gateway had heard of something that this log lacks, as after a restore from a backup. "
         "All work waits until you answer again."
     ),
+    decisions.DISCARDED: lambda _: (
+        "Discarded all work that had not been sent when your consent ended or its data changed. "
+        "None of it will be resumed or sent."
+    ),
     decisions.GIVEN: _describe_consent,
     decisions.CHANGED: _describe_consent,
     decisions.WITHDRAWN: _describe_withdrawal,

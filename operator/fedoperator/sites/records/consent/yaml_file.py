@@ -11,6 +11,7 @@ from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError, UsageError
 from fedoperator.common.files import open_regular, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
+from fedoperator.sites.records.consent import data_terms, revisions
 from fedoperator.sites.records.consent.coverage import Consent, parse_consent
 from fedtrain.common import locks
 
@@ -100,5 +101,7 @@ def update(
         else:
             field, text = "status" if spec is None else "spec", path.read_text("utf-8-sig")
             text = yaml_text.replace_field(text, field, document[field])
+        if data_terms.have_changed(old.spec, consent.spec):
+            revisions.count_change(path)
         # A power cut must undo neither a refusal nor a count in status.sent.
         write_atomic(path, text, durable=True)

@@ -1,0 +1,175 @@
+"""Compares each worker's origin with its consent, and discards the work if they differ.
+
+An origin becomes void first, and valid again only after the processes have ended, the files are
+gone and the audit log says so. Each step can be repeated, so the agent may be killed at any point.
+"""
+
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.protocol.offers import Offer
+from fedoperator.resources.task_result import SITE_DISK_FAILED
+from fedoperator.rounds.observed import AttemptKey, Problem
+from fedoperator.sites.agent.ledger.copies import QUEUED
+from fedoperator.sites.agent.state import Agent
+from fedoperator.sites.agent.unsent import leftovers, origins
+from fedoperator.sites.agent.unsent.origins import Origin, Worker
+from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.consent import data_terms
+from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.data_terms import Revision
+from fedtrain.contract import Role
+
+_DISCARDING = Problem(
+    reason=QUEUED, message="the work from before your withdrawal or change is being discarded"
+)
+
+
+def compare(origin: Origin, spec: ConsentSpec, revision: Revision) -> Origin:
+    """The origin after the agent has seen a consent."""
+    if origin.is_void or origin.fingerprint is None:
+        return origin
+    # Of two edits that the agent has not seen apart, the first may have been a withdrawal.
+    has_seen_all = revision.other_edits - origin.other_edits in (0, 1)
+    if has_seen_all and origin.fingerprint == data_terms.compute_fingerprint(spec, revision):
+        return origin.replace(other_edits=revision.other_edits)
+    return origin.void()
+
+
+def poll(agent: Agent) -> str:
+    """Notice withdrawals and changes, and take the next step of each discard. This needs no
+    gateway. Returns what the owner must repair, if anything."""
+    try:
+        known = _load(agent)
+    except OSError as error:
+        return f"nothing starts or leaves while the origin of unsent work is unknown: {error}"
+    consents, fault = agent.consents.read_all(), ""
+    for worker in list(known):
+        try:
+            _follow(agent, worker, consents.get(worker.consent))
+        except OSError as error:
+            fault = f"{worker.consent} waits until its unsent work is discarded: {error}"
+    return fault
+
+
+def admit(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:
+    """Bind a task to the consent under which it is about to start or be sent, or return why it
+    must wait. A key holder's opening is not computed from the data."""
+    if offer.task.role is Role.OPEN:
+        return None
+    worker = Worker.from_offer(offer)
+    try:
+        revision = agent.consents.read_revision(consent)
+        origin = compare(_load(agent).get(worker, Origin()), consent.spec, revision)
+        if origin.is_void:
+            _store(agent, worker, origin)
+            return _DISCARDING
+        attempts = {*origin.initial_attempts, offer.task.attempt}
+        unconfirmed = tuple(sorted(attempts)) if offer.task.role is Role.INIT else ()
+        bound = _bind(origin, consent.spec, revision)
+        _store(agent, worker, bound.replace(initial_attempts=unconfirmed))
+    except OSError as error:
+        return Problem(reason=SITE_DISK_FAILED, message=f"the origin of its work: {error}")
+    if origin.discard and origin.fingerprint is None:
+        agent.log(f"{consent.name} starts again. {data_terms.describe_consequences(consent.spec)}")
+    return None
+
+
+def is_void(agent: Agent, offer: Offer) -> bool:
+    """Whether nothing may be reported of the task's workload, which is being discarded."""
+    origin = (agent.origins or {}).get(Worker.from_offer(offer))
+    return origin is not None and origin.is_void and offer.task.role is not Role.OPEN
+
+
+def _follow(agent: Agent, worker: Worker, consent: Consent | None) -> None:
+    origin = _load(agent)[worker]
+    if origin.fingerprint is None and not origin.is_void:
+        return
+    consent = consent or Consent(name=worker.consent)
+    origin = compare(origin, consent.spec, agent.consents.read_revision(consent))
+    if origin.initial_attempts and _has_initial_model(agent, worker):
+        origin = origin.replace(initial_attempts=())
+    try:
+        _store(agent, worker, origin)
+    finally:  # a full disk must not keep the work going
+        has_ended = origin.is_void and _stop_work(agent, worker)
+    if not has_ended:
+        return
+    leftovers.remove(agent.folder, worker, origin)
+    allow = consent.spec.allow
+    answered = consent.spec.refuse if allow is None else allow.training
+    if answered in (None, worker.uid):  # otherwise a later training has taken over the name
+        agent.recorder.record_changes()
+        log.append(agent.folder.root, decisions.DISCARDED, worker._asdict())
+        agent.log(f"{worker.consent}: all unsent work is discarded after your withdrawal or change")
+    _store(agent, worker, Origin(discard=origin.discard))
+
+
+def _has_initial_model(agent: Agent, worker: Worker) -> bool:
+    """Whether the coordinator has received the training's initial model."""
+    for task in (agent.tasks or {}).values():
+        if task.offer is None or task.offer.task.uid != worker.uid:
+            continue
+        if task.offer.task.model is not None or task.state == "Succeeded":
+            return True
+    return False
+
+
+def _stop_work(agent: Agent, worker: Worker) -> bool:
+    """End the worker's uploads and processes, and return whether all of them are gone."""
+    is_busy = False
+    open_offers = {offer.id: offer for offer in agent.list_open_offers()}
+    for name, offer in open_offers.items():
+        if _belongs_to(worker, name, offer.key):
+            agent.transfers.cancel_upload(name)
+            is_busy |= agent.requests.is_pending(f"upload {name}")
+            record = agent.records[name]
+            record.problem = record.unrecorded = record.probe = None
+    for name, workload in list(agent.runner.statuses().items()):
+        is_reported = workload.finished and agent.tasks is not None and name not in open_offers
+        if is_reported or not _belongs_to(worker, name, workload.key):
+            continue
+        is_busy = True
+        # What a finished task is charged depends on its outcome, which `stop` forgets.
+        if not workload.finished or agent.copies.is_settled(name):
+            agent.runner.stop(workload)
+    return agent.runner.drain(worker) and not is_busy
+
+
+def _belongs_to(worker: Worker, offer_id: str, key: AttemptKey) -> bool:
+    is_own = offer_id.startswith(f"{worker.uid}.") and key.participant == worker.participant
+    return is_own and key.role is not Role.OPEN
+
+
+def _bind(origin: Origin, spec: ConsentSpec, revision: Revision) -> Origin:
+    fingerprint = data_terms.compute_fingerprint(spec, revision)
+    return origin.replace(fingerprint=fingerprint, other_edits=revision.other_edits)
+
+
+def _store(agent: Agent, worker: Worker, origin: Origin) -> None:
+    """A void origin holds at once, and any other only when it is on disk. Raises OSError."""
+    known = _load(agent)
+    if origin.is_void:
+        known[worker] = origin
+    elif origin == known.get(worker):
+        return
+    if origin != origins.read(agent.folder.root, worker):
+        origins.write(agent.folder.root, worker, origin)
+    known[worker] = origin
+
+
+def _load(agent: Agent) -> dict[Worker, Origin]:
+    """All origins. The first call also adopts the work of a released agent. Raises OSError."""
+    if agent.origins is not None:
+        return agent.origins
+    root = agent.folder.root
+    known = origins.read_all(root)
+    consents = {consent.name: consent for consent in agent.recorder.record_changes()}
+    for worker, origin in origins.reconstruct(log.read_entries(root)).items():
+        if worker not in known:
+            consent = consents.get(worker.consent, Consent(name=worker.consent))
+            revision = agent.consents.read_revision(consent)
+            bound = _bind(origin, consent.spec, revision)
+            # The log shows a single change, but not one that was taken back in the meantime.
+            known[worker] = bound.void() if revision.changes > 1 else bound
+            origins.write(root, worker, known[worker])
+    agent.origins = known
+    return known

@@ -1,0 +1,66 @@
+"""Deletes the files that hold a worker's unsent work. No process of it may be running."""
+
+import inspect
+import json
+import os
+from pathlib import Path
+
+from fedoperator.api.field_types import SCRATCH_PATH
+from fedoperator.common import files
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent.unsent import sweep
+from fedoperator.sites.agent.unsent.origins import Origin, Worker
+from fedoperator.sites.records import nofollow
+from fedtrain import contract
+from fedtrain.contract import Exit, Role
+
+ON_SCRATCH = (
+    "midround",
+    "optimizer",
+    "state/*/residual.safetensors",
+    f"{contract.ALONE_LABEL}*",
+    contract.LOCAL_ONLY_FOLDER,
+)
+"""Where all versions of the library keep such work, in a participant's folder on its scratch."""
+
+
+def remove(folder: RunDir, worker: Worker, origin: Origin) -> None:
+    """Delete what is in the agent's folder. Raises OSError unless all of it is gone for good."""
+    name, participant = contract.training_folder(worker.training, worker.uid), worker.participant
+    training, scratch = folder.exchange / name, folder.scratch(participant)
+    for attempt in origin.initial_attempts:
+        for path in sweep.find(training, contract.global_folder(0, attempt)):
+            _remove(folder.exchange, path)
+    for path in sweep.find(training, f"updates/{participant}/[0-9]*/*"):
+        is_opening = Role.OPEN.traits.label in path.name  # it is not computed from the data
+        if not is_opening:
+            _remove(folder.exchange, path)
+    for role in Role:
+        for for_owner in (False, True):
+            progress = contract.progress_file(role, for_owner=for_owner)
+            nofollow.remove(folder.exchange, training / "updates" / participant / progress)
+    for pattern in ON_SCRATCH:
+        for path in sweep.find(scratch / name / participant, pattern):
+            _remove(scratch, path)
+
+
+def build_sweep(
+    worker: Worker, discard: str, scratch: str = SCRATCH_PATH, report: str = "/dev/termination-log"
+) -> list[str]:
+    """The words to put before a pod's command, so that it finds no discarded work on its claim."""
+    name = contract.training_folder(worker.training, worker.uid)
+    order = {
+        "home": f"{scratch}/{name}/{worker.participant}",
+        "patterns": ON_SCRATCH,
+        "mark": f"{scratch}/.discarded-{discard}",
+        "report": report,
+        "exit": int(Exit.DATA),
+    }
+    return ["python", "-I", "-c", inspect.getsource(sweep), json.dumps(order)]
+
+
+def _remove(root: Path, path: Path) -> None:
+    nofollow.remove(root, path)
+    if path.name in os.listdir(path.parent):
+        raise OSError(f"cannot delete {path}; delete it yourself")
+    files.sync_directory(path.parent)

@@ -1,0 +1,111 @@
+"""Which data terms have made each participant's unsent work, in `origins/UID.CONSENT.json`."""
+
+import os
+import secrets
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from fedoperator.api.base import StatusModel
+from fedoperator.common import files
+from fedoperator.protocol.offers import Offer
+from fedoperator.sites.records.audit import decisions, uploads
+from fedoperator.sites.records.audit.log import Entry
+from fedoperator.sites.records.consent import data_terms
+
+_FOLDER = "origins"
+
+
+class Worker(NamedTuple):
+    """One participant of one training."""
+
+    uid: str
+    training: str
+    participant: str
+
+    @classmethod
+    def from_offer(cls, offer: Offer) -> Self:
+        return cls(offer.task.uid, offer.task.training, offer.task.participant)
+
+    @property
+    def consent(self) -> str:
+        return f"{self.training}.{self.participant}"
+
+
+class Origin(StatusModel):
+    """Where a worker's unsent work comes from.
+
+    Attributes:
+        fingerprint: See `data_terms`. None if no task has started since the last discard.
+        other_edits: As in the `Revision` that the agent has seen last.
+        initial_attempts: Those that may have left an initial model that no gateway has confirmed.
+        is_void: Whether the work has to be discarded. Nothing starts or leaves until it is.
+        discard: A random name for the last discard, by which a pod knows whether to sweep.
+    """
+
+    fingerprint: str | None = None
+    other_edits: int = 0
+    initial_attempts: tuple[int, ...] = ()
+    is_void: bool = False
+    discard: str | None = None
+
+    def void(self) -> Self:
+        return self.replace(is_void=True, discard=secrets.token_hex(8))
+
+
+def read(root: Path, worker: Worker) -> Origin:
+    """A damaged record vouches for nothing. Raises OSError."""
+    try:
+        return Origin.model_validate_json(_locate(root, worker).read_bytes())
+    except FileNotFoundError:
+        return Origin()
+    except ValueError:
+        return Origin().void()
+
+
+def read_all(root: Path) -> dict[Worker, Origin]:
+    """Raises OSError."""
+    try:
+        names = [name.split(".") for name in sorted(os.listdir(root / _FOLDER))]
+    except FileNotFoundError:
+        return {}
+    workers = [Worker(*parts[:3]) for parts in names if parts[3:] == ["json"]]
+    return {worker: read(root, worker) for worker in workers}
+
+
+def write(root: Path, worker: Worker, origin: Origin) -> None:
+    """Raises OSError."""
+    (root / _FOLDER).mkdir(exist_ok=True)
+    files.sync_directory(root)
+    files.write_atomic(_locate(root, worker), origin.model_dump_json(by_alias=True), durable=True)
+
+
+def reconstruct(entries: Iterable[Entry]) -> dict[Worker, Origin]:
+    """What the audit log says about the work of agents before 0.8.0, which kept no origins.
+
+    They resumed whatever they found, so a change spoils all attempts at its round.
+    """
+    found: dict[Worker, Origin] = {}
+    rounds: dict[Worker, int] = {}
+    for entry in entries:
+        worker = Worker(*(str(entry.get(name)) for name in Worker._fields))
+        if entry["event"] == "task" and entry.get("role") != "Open":
+            number = uploads.read_count(entry, "round")
+            if number > rounds.get(worker, -1):
+                rounds[worker], found[worker] = number, Origin()
+            if entry.get("role") == "Init":
+                attempts = (*found[worker].initial_attempts, uploads.read_count(entry, "attempt"))
+                found[worker] = found[worker].replace(initial_attempts=attempts)
+        elif worker in found and _ends_terms(entry):
+            found[worker] = found[worker].void()
+    return found
+
+
+def _ends_terms(entry: Entry) -> bool:
+    if entry["event"] == decisions.CHANGED:
+        return any(data_terms.is_term(str(path)) for path in entry.get("changed") or ())
+    return entry["event"] in decisions.EVENTS
+
+
+def _locate(root: Path, worker: Worker) -> Path:
+    return root / _FOLDER / f"{'.'.join(worker)}.json"
