@@ -14,6 +14,7 @@ MRN = Person(column="mrn")
 
 def describe(*notes: str, private: bool = True) -> dict[str, str]:
     lines = findings.describe_records(list(map(convert, notes)), MRN, private=private)
+    assert " --" not in " ".join(lines), "the owner's page shows these lines, and has no flags"
     return dict(line.split(": ", 1) for line in lines)
 
 

@@ -389,6 +389,8 @@ def test_the_request_says_whether_sums_of_generated_answers_leave(consents) -> N
 )
 def test_a_check_names_the_option_that_helps(offer, reason, details, option) -> None:
     report = CheckReport(id="a", reason=reason)
+    on_page = findings.suggest_mapping(build_request(offer), report, details, on_page=True)
+    assert ["--" in text for _, text in on_page] == [False] * bool(option)
     rows = findings.suggest_mapping(build_request(offer), report, details)
     assert [word for _, text in rows for word in text.split() if "--" in word] == [option] * bool(
         option

@@ -249,7 +249,7 @@ class Describer:
             # An agent that was killed cannot end its report.
             state="Stopped" if report.state == "Running" and wanted is None else report.state,
             when="" if entry is None else _describe_time(entry),
-            findings=[*rows, *findings.suggest_mapping(allow, report, details)],
+            findings=[*rows, *findings.suggest_mapping(allow, report, details, on_page=True)],
             message=escape.line(message[:1].upper() + message[1:]) if self.is_live else "",
             quotes=details,
         )

@@ -99,6 +99,8 @@ def _format_report(
     details = [] if report.details is None else _read_details(report.details, options)
     if details:
         lines += [*details, ""]
+    if request.allow.budget is not None and any(topic == "Warning" for topic, _ in people):
+        people.append(("", "To name the column that identifies a person, add --person COLUMN."))
     people += findings.suggest_mapping(request.allow, report, details)
     if people:  # next to the outcome, where a long example cannot push them off the screen
         lines += [*layout.format_rows(people), ""]

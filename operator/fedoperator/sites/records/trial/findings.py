@@ -87,7 +87,8 @@ def describe_records(
     facts: Sequence[DataFacts], person: Person | None, *, private: bool, shares_noise: bool = False
 ) -> list[str]:
     """The counts of records and people that a recipe has reported, and what they suggest. Findings
-    are stored in the consent, so they quote no text of the data."""
+    are stored in the consent, so they quote no text of the data. They name no flag either, because
+    the owner's page shows them too."""
     counts = next((one for one in facts if one.people is not None), DataFacts())
     skipped = next((one.skipped for one in facts if one.skipped is not None), 0)
     sentences, documents = sum(one.sentences for one in facts), sum(one.documents for one in facts)
@@ -102,28 +103,30 @@ def describe_records(
             lines.append(
                 f"Warning: A privacy budget needs at least {MIN_PEOPLE} people, and more to be "
                 "safe, because the training counts them with noise. If your data has more, check "
-                "--data and --person; otherwise this site cannot take part."
+                "its folder and the column that identifies a person; otherwise this site cannot "
+                "take part."
             )
         elif private and any(one.unused_ids for one in facts):
             lines.append(
                 "Warning: A column or comment looks like a person's ID, but is not used, so one "
-                "person may count as several. The trial's details name it; if it is an ID, pass "
-                "that name to --person."
+                "person may count as several. The trial's details name it; if it is an ID, "
+                "choose it as the column that identifies a person."
             )
         elif private and sentences:
             lines.append(
                 f"Warning: At least {sentences} sentences count as different people. If anybody "
-                "has two, put -DOCSTART- above each person's sentences, or use --person."
+                "has two, put -DOCSTART- above each person's sentences, or name the column that "
+                "identifies them."
             )
         elif private and documents:
             lines.append(
                 f"Warning: At least {documents} documents count as different people. If anybody "
-                "has two, name the column or comment that identifies them with --person."
+                "has two, name the column or comment that identifies them."
             )
         elif private and records == people:
             lines.append(
                 "Warning: Every record counts as a different person. If anybody has two records, "
-                "name the column that identifies them with --person."
+                "name the column that identifies them."
             )
     elif private and facts:
         lines.append("People: not counted, which needs readable data and a recipe from 0.3.0 on")
@@ -142,20 +145,24 @@ def read_rows(report: CheckReport) -> list[Row]:
     return [escape.line(finding).partition(": ")[::2] for finding in report.findings]
 
 
-def suggest_mapping(allow: Permissions, report: CheckReport, details: Sequence[str]) -> list[Row]:
-    """The options that help if a recipe has missed a column, or has found labels that it lacks."""
+def suggest_mapping(
+    allow: Permissions, report: CheckReport, details: Sequence[str], *, on_page: bool = False
+) -> list[Row]:
+    """The flags, or the page's fields, that help with a missing column or unknown labels."""
     if (command := RecipeCommand.parse(allow)) is None:
         return []
     if report.reason == "ColumnMissing":
         roles = command.info.describe_columns()
-        return [("To do", f"Name your columns with --column ROLE=NAME. The roles are {roles}.")]
+        how = "in the form" if on_page else "with --column ROLE=NAME"
+        return [("To do", f"Name your columns {how}. The roles are {roles}.")]
     has_unknown_labels = report.has_unknown_labels
     if has_unknown_labels is None:  # the agent or the image is older than 0.5.0
         lines = [*details, report.message or ""]
         has_unknown_labels = any(released_notes.convert(line).unknown_labels for line in lines)
     if command.read_labels() and has_unknown_labels:
         advice = "If an unknown label is your word for one of the recipe's, add"
-        return [("To do", f"{advice} --map-label WORD=LABEL.")]
+        what = "it to your words for the labels" if on_page else "--map-label WORD=LABEL"
+        return [("To do", f"{advice} {what}.")]
     return []
 
 
