@@ -1,10 +1,8 @@
 """`fedtrain site invite` edits a manifest, into which `run` and `apply` then write the keys."""
 
-import argparse
 import json
 import shlex
 import shutil
-from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -12,48 +10,16 @@ from cryptography.x509 import verification
 
 from fedoperator.api.site import KeyProposal
 from fedoperator.cli import main
-from fedoperator.cli.commands.init import document
 from fedoperator.client import apply, invited_sites, manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
-from fedtrain.contract.splitting import SplitResult, SplitShare
 from fedtrain.identity.keys import SecretKey
-from tests.support.sites.invitations import SEALABLE, a_manifest, invite, revoke
+from tests.support.sites.invitations import SEALABLE, a_manifest, a_project, invite, revoke
 
 URL = "--url=https://fed.example.org:8443"
 SITES = ("north", "south", "west")
 SEALED = (*SITES, URL, "--holders=north,south")
-
-
-def a_project(folder, epsilon, recipe="TextClassification"):
-    """The manifest that `fedtrain init` writes."""
-    shares = [
-        SplitShare(name=name, branch=name, train=90, test=9) for name in ("leeds", "york", "hull")
-    ]
-    labels = {} if recipe == "SFT" else {"card": 1, "loan": 1}
-    result = SplitResult(
-        recipe=recipe,
-        shares=shares,
-        labels=labels,
-        roster="ab" * 16,
-        columns={},
-        multi_label=False,
-        is_english=True,
-        context=[],
-        is_plain_text=False,
-        answer_bytes=9,
-        record_bytes=99,
-        windows=0,
-        shared_people=0,
-    )
-    flags = dict.fromkeys(
-        ("rounds", "steps", "epochs", "model", "name", "system_prompt", "no_alone")
-    )
-    options = argparse.Namespace(
-        files=[Path("tickets.csv")], epsilon=epsilon, one_record_per_person=bool(epsilon), **flags
-    )
-    return a_manifest(folder, document.render(result, document.choose(options, result, None)))
 
 
 def propose(invitations, **options):
@@ -222,6 +188,10 @@ def test_renewing_the_certificate_keeps_the_manifest_and_needs_the_same_ca(tmp_p
         (("north", "south", URL, "--holders=north,south"), "needs 3 sites"),
         (("a", "b", "c", URL, "--holders=a,b"), "invite north too"),
         ((*SITES, URL, "--holders=north,east"), "east is not a site"),
+        ((*SITES, URL, "--norm-bound=1"), "is for --holders"),
+        ((*SEALED, "--epsilon=3", "--norm-bound=1"), "without shared noise"),
+        ((*SEALED, "--norm-bound=0"), "normBound"),
+        ((*SEALED, "--norm-bound=nan"), "normBound"),
         ((*SEALED, "--minimum=4"), "quorum.minimum"),
         ((*SEALED, "--colluders=1"), "is for shared noise"),
         ((*SEALED, "--epsilon=3", "--colluders=3"), "use 1 to 2"),

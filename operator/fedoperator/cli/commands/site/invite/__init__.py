@@ -32,12 +32,25 @@ def add_parser(commands: parsing.Commands) -> None:
         "--epsilon",
         type=float,
         help="privacy budget for each person; a training without one gets shared noise and the "
-        "settings that suit it, or local noise if it has fewer than three sites",
+        "settings that suit it, or local noise if it has fewer than three sites, and loses those "
+        "that a budget forbids",
     )
     parsing.add_person_flags(
         parser, "column that identifies a person, which owners confirm", "nobody has two records"
     )
-    add("--holders", metavar="NAME,NAME", help="key holders (default: the first two sites)")
+    add(
+        "--holders",
+        metavar="NAME,NAME",
+        help="key holders, who turn on secure aggregation (default: with shared noise, the first "
+        "two sites)",
+    )
+    add(
+        "--norm-bound",
+        metavar="NORM",
+        type=float,
+        help="L2 norm to which updates are clipped, which --holders needs without shared noise; "
+        "use a few times the norm of a typical update",
+    )
     add(
         "--colluders",
         metavar="C",

@@ -53,7 +53,7 @@ def _issue(edited: Manifest, options: argparse.Namespace, now: datetime) -> summ
     end = (now + options.expires).replace(microsecond=0)
     tokens = _add_invitations(edited, [*options.names, *options.replace], now, end)
     _revoke_sites(edited, options.remove, now)
-    needs_roster = training_edits.edit(edited, options)
+    remarks = training_edits.edit(edited, options)
     edited.check(f"{options.to} would be invalid")
 
     others = [name for name in _list_admitted(edited) if name not in tokens]
@@ -61,6 +61,7 @@ def _issue(edited: Manifest, options: argparse.Namespace, now: datetime) -> summ
     trusted = _prepare_trust(options.to.resolve().parent, url, ca, may_create_ca=is_first)
     roster_lines = invited_sites.complete_roster(edited, options.to)
 
+    needs_roster = training_edits.has_roster(edited.training["spec"])
     invitations = [
         Invitation(url=url, name=name, token=token, needs_roster=needs_roster, authorities=trusted)
         for name, token in tokens.items()
@@ -72,7 +73,7 @@ def _issue(edited: Manifest, options: argparse.Namespace, now: datetime) -> summ
         invitations=invitations,
         expires_at=end,
         with_old_ca=others if has_new_ca else [],
-        roster_lines=roster_lines,
+        remarks=[*remarks, *roster_lines],
     )
 
 

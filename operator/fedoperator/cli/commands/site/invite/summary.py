@@ -12,9 +12,14 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.cli.commands.site.invite import certificates
 from fedoperator.client import changes, invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
-from fedoperator.common import container_command
+from fedoperator.common import container_command, escape
+from fedoperator.common.formatting import join_first
+from fedoperator.common.no_proxy import is_loopback
 from fedoperator.protocol.joining import Invitation
 from fedoperator.sites.gateway_url import parse_address
+
+_UNLISTED = ("metadata.annotations", "spec.purpose", "spec.contact")
+"""fedtrain's own notes, and the texts that the user has just typed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,7 +29,7 @@ class Issued:
     Attributes:
         before: the training's document before the edits.
         with_old_ca: the other sites, if the gateway's CA is no longer the one that they trust.
-        roster_lines: what there is to say about the roster.
+        remarks: what there is to say about the edits and the roster.
     """
 
     before: dict[str, Any]
@@ -32,7 +37,7 @@ class Issued:
     invitations: Sequence[Invitation]
     expires_at: datetime
     with_old_ca: Sequence[str]
-    roster_lines: Sequence[str]
+    remarks: Sequence[str]
 
     @property
     def has_own_ca(self) -> bool:
@@ -40,20 +45,45 @@ class Issued:
 
 
 def describe_edits(issued: Issued, file: Path) -> str:
-    """The changed fields of the training, without fedtrain's own annotations and placeholders."""
+    """A line for each section of the training that has changed."""
     lines = [f"updated {file}"]
     for part in ("metadata", "spec"):
         before, after = issued.before[part], issued.edited.training[part]
-        for field, old, new in changes.diff(before, after, part):
-            line = changes.format_change(field, old, new)
-            if ".annotations" not in field and invited_sites.PENDING not in line:
-                lines.append(line)
+        for key in before | after:
+            section, old, new = f"{part}.{key}", before.get(key), after.get(key)
+            if old == new or section in _UNLISTED:
+                continue
+            if section == "spec.participants":
+                lines.append(f"{section}: now {_describe_participants(new)}")
+            elif not isinstance(new, dict):
+                lines += [changes.format_change(*one) for one in changes.diff(old, new, section)]
+            elif text := _describe_section(old or {}, new):
+                lines.append(escape.line(f"{section}: {text}"))
     return "\n  ".join(lines)
+
+
+def _describe_participants(participants: Sequence[dict[str, Any]]) -> str:
+    names = [one["name"] if one.get("site") else f"{one['name']} (hosted)" for one in participants]
+    return join_first(names, 10)
+
+
+def _describe_section(before: dict[str, Any], after: dict[str, Any]) -> str:
+    """Such as `name FedProx → FedAdam; removed mu`, without the roster's placeholder."""
+    parts, removed = [], []
+    for path, old, new in changes.diff(before, after, ""):
+        field = path.removeprefix(".")
+        if not new:
+            removed.append(field)
+        elif new != invited_sites.PENDING:
+            parts.append(f"{field} {old} → {new}" if old else f"{field} {new}")
+    if removed:
+        parts.append(f"removed {', '.join(removed)}")
+    return "; ".join(parts)
 
 
 def list_lines(issued: Issued, options: argparse.Namespace) -> Iterator[str]:
     """All that follows the edits. It quotes the manifest, so it must be escaped."""
-    yield from issued.roster_lines
+    yield from issued.remarks
     yield from _list_remarks(issued, options)
     yield from _list_reminders(issued.edited.training["spec"], options)
     if issued.invitations:
@@ -104,12 +134,29 @@ def _describe_invitations(issued: Issued) -> Iterator[str]:
             yield f"or in a container, with the data folder in place of /srv/data{scripts}:"
             yield f"  {container_command.format_site_command(image, one.to_text())}"
     yield "\nA site on Kubernetes passes the last word to `fedtrain site join -n NAMESPACE`."
+    # Even this URL gets no --out in the line, because a real owner may reach it through a tunnel.
+    if is_loopback(str(parse_address(issued.invitations[0].url).host)):
+        yield (
+            "If you play several sites yourself, append `--out NAME` to each line, so that each "
+            "has its own privacy limit. Never send an owner a line with --out."
+        )
 
 
 def _describe_start(issued: Issued, path: Path) -> Iterator[str]:
     file = shlex.quote(str(path))
-    port = parse_address(issued.invitations[0].url).port or 443
+    address = _choose_listen_address(issued.invitations[0].url)
     out = shlex.quote(f"runs/{issued.edited.training['metadata'].get('name', 'first')}")
     tls = "" if issued.has_own_ca else " --tls-cert FILE --tls-key FILE"
     yield f"Now wait for them, with `fedtrain apply {file}` on a cluster, or else:"
-    yield f"  fedtrain run {file} --listen 0.0.0.0:{port}{tls} --out {out} --ui"
+    yield f"  fedtrain run {file} --listen {address}{tls} --out {out} --ui"
+
+
+def _choose_listen_address(url: str) -> str:
+    """All interfaces, unless the URL says that the sites connect from this machine."""
+    address = parse_address(url)
+    host, port = str(address.host), address.port or 443
+    if not is_loopback(host):
+        return f"0.0.0.0:{port}"
+    if host == "localhost":
+        return f"127.0.0.1:{port}"
+    return shlex.quote(f"{host}:{port}")

@@ -12,6 +12,7 @@ from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
 from fedoperator.cli.commands.init import project
 from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_tuning
+from fedoperator.cli.commands.site.invite import conflicts
 from fedoperator.client import invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
 from fedoperator.common.errors import UsageError
@@ -24,8 +25,8 @@ Spec = dict[str, Any]
 _OWNERS_CHOICE = ("data", "scratch", "base", "identity")
 
 
-def edit(found: Manifest, options: argparse.Namespace) -> bool:
-    """Change the training, whose sites are up to date. Returns whether it has a roster."""
+def edit(found: Manifest, options: argparse.Namespace) -> list[str]:
+    """Change the training, whose sites are up to date. Returns remarks about what it has lost."""
     spec = found.training["spec"]
     old, quorum = spec["participants"], spec.get("quorum") or {}
     is_first = not any(one.get("site") for one in old)
@@ -54,10 +55,17 @@ def edit(found: Manifest, options: argparse.Namespace) -> bool:
     if options.colluders is not None and privacy.get("noise") != "Shared":
         needs = f"{MIN_QUORUM} sites and --epsilon"
         raise UsageError(f"--colluders is for shared noise, which needs {needs}; leave it out")
-    if needs_roster := bool(options.holders or privacy.get("roster")):
+    if options.holders or has_roster(spec):
         _check_members(found, options)
         _set_roster(found, options)
-    return needs_roster
+    remarks = _fit_to_sealing(spec, options.norm_bound)
+    if options.epsilon is not None or options.holders:
+        remarks += conflicts.remove_forbidden(found.training)
+    return remarks
+
+
+def has_roster(spec: Spec) -> bool:
+    return bool((spec.get("privacy") or {}).get("roster"))
 
 
 def _leave_rehearsal(spec: Spec) -> None:
@@ -143,6 +151,32 @@ def _leave_shared_noise(spec: Spec) -> None:
         spec |= {key: tuned[key] for key in ("rounds", "strategy") if key in tuned}
         if spec.get("evaluation"):
             spec["evaluation"] |= tuned["evaluation"]
+
+
+def _fit_to_sealing(spec: Spec, norm_bound: float | None) -> list[str]:
+    """Set what secure aggregation needs without shared noise. Returns remarks about that."""
+    privacy = spec.get("privacy") or {}
+    if not privacy.get("keyHolders") or privacy.get("noise") == "Shared":
+        if norm_bound is not None:
+            raise UsageError("--norm-bound is for --holders without shared noise; leave it out")
+        return []
+    strategy = spec.get("strategy") or {}
+    if norm_bound is not None:
+        spec["strategy"] = strategy | {"normBound": norm_bound}
+    elif strategy.get("normBound") is None:
+        # No default is safe: the bound cannot change later, and a poor one spoils every update.
+        raise UsageError(
+            "secure aggregation clips each update; add --norm-bound with a few times the norm of "
+            "a typical one, which `fedtrain report` shows for a run without privacy"
+        )
+    remarks = []
+    if (spec.get("weight") or {}).get("by") != "Uniform":
+        spec["weight"] = {"by": "Uniform"}
+        remarks.append("small and large sites now count the same, as secure aggregation requires")
+    if (spec.get("adapters") or {}).get("aggregation") == "Product":
+        spec["adapters"]["aggregation"] = "Factors"  # unlike FrozenA, it trains the same weights
+        remarks.append("LoRA's factors are now averaged, because Product must read each update")
+    return remarks
 
 
 def _continue_from(training: dict[str, Any], earlier: str) -> None:
