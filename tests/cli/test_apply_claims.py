@@ -218,7 +218,7 @@ def test_an_unreadable_training_matters_only_for_its_own_claims(lab: Lab, monkey
     lab.apply(*FLAGS)
     newer["spec"] = {"a": "north"}
     assert "newer: this version" in lab.apply(*FLAGS, code=1)
-    lab.run("privacy", "show", "pvc/north-scratch")
+    assert "no privacy ledger" in lab.run("privacy", "show", "pvc/north-scratch", code=1)
 
 
 def test_nothing_is_uploaded_while_an_earlier_exchange_claim_is_in_the_way(lab: Lab) -> None:

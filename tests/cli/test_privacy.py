@@ -102,8 +102,8 @@ def test_a_ledger_is_shown_with_a_row_for_each_training(tmp_path, capsys) -> Non
 
 
 def test_a_limit_holds_for_all_trainings_together(tmp_path, capsys) -> None:
-    assert main.main(["privacy", "show", str(tmp_path)]) == 0
-    assert capsys.readouterr().out == "No training has spent anything, and no limit is set.\n"
+    assert main.main(["privacy", "show", str(tmp_path)]) == 1
+    assert "no privacy ledger" in capsys.readouterr().err
     assert main.main(["privacy", "limit", "0.5", "--claim", "--folder", str(tmp_path)]) == 0
     told = "All trainings together have spent epsilon 0.00 of 0.5 for each person, at delta 1e-05."
     assert capsys.readouterr().out == f"{told}\n"
@@ -134,7 +134,7 @@ def test_a_wrong_folder_or_limit_writes_nothing(tmp_path, capsys) -> None:
             for name in ("agent/scratch", "agent/scratch/any", "agent/ledgers/children")
         ),
         *((name, True) for name in ("run/scratch/north", "new/scratch", "new/scratch/north")),
-        *((name, False) for name in ("agent", "agent/logs", "agent/ledgers", "elsewhere")),
+        *((name, False) for name in ("agent/logs", "agent/ledgers", "elsewhere")),
         *((name, False) for name in ("agent/ledgers/default", "agent/scratch/any/deeper")),
         *((name, False) for name in ("run", "run/scratch", "run/scratch/nort", "scratch")),
     ],

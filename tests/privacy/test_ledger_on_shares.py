@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.sites.agent.ledger import charges
+from fedoperator.sites.records.ledger import untrusted
 from fedtrain.privacy import ledger, ledger_files
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.share_imitation import hide_names, keep_target_open, mount_as, restrict_locks
@@ -113,7 +113,7 @@ def test_a_sites_agent_counts_the_successor_too(tmp_path, monkeypatch):
     mount_as(monkeypatch, tmp_path, "cifs")
     ledger.record(tmp_path, LINE)
     (tmp_path / "privacy/ledger.json").rename(tmp_path / "privacy/.ledger.json.new")
-    assert len(charges.parse(tmp_path, charges.read_files(tmp_path, tmp_path)).lines) == 1
+    assert len(untrusted.parse(tmp_path, untrusted.read_files(tmp_path, tmp_path)).lines) == 1
 
 
 def test_a_writer_keeps_the_successor_while_the_deleted_ledger_is_listed(tmp_path, monkeypatch):

@@ -40,17 +40,21 @@ def default_to_account(
     *,
     uid: str | None = None,
     takes_any: bool = False,
+    home: Path | None = None,
 ) -> None:
     """Set --out to the account's site, if it has one and no option selects another or a cluster.
 
     Of several memberships, this takes the one that has the request named `consent`, or a request of
     the training `uid`. Raises UsageError if several remain, unless the command `takes_any`.
+    `home` is the account's folder, if it is not the usual one.
     """
     if any(vars(options).get(name) for name in ("out", "namespace", "context", "kubeconfig")):
         return
-    roots = [
-        root for root in account.list_memberships(account.find_home()) if is_agent_folder(root)
-    ]
+    try:
+        memberships = account.list_memberships(home or account.find_home())
+    except OSError as error:
+        raise UsageError(f"the account's sites cannot be listed: {error}") from error
+    roots = [root for root in memberships if is_agent_folder(root)]
     if len(roots) > 1 and (consent or uid):
         roots = [root for root in roots if _has_request(root, consent, uid)] or roots
     if len(roots) > 1 and not takes_any:

@@ -25,7 +25,7 @@ from fedoperator.sites.records.consent import (
     specs,
 )
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.ledger import overview
+from fedoperator.sites.records.ledger import location, overview
 from fedoperator.sites.records.results import final_models
 from fedoperator.sites.records.results.history import History
 from fedoperator.sites.records.results.lines import describe_choice
@@ -173,9 +173,13 @@ def describe_sent(consent: Consent) -> str:
     return f"{pluralize(sent.updates, 'result')}, {format_bytes(sent.bytes)}{last}"
 
 
+def _has_ledgers(root: Path) -> bool:
+    return location.is_migrated(root) or (root / "scratch").is_dir()
+
+
 def _describe_ledger(site: Site, consent: Consent) -> str:
     name = consent.spec.give.ledger or DEFAULT_LEDGER
-    if site.folder is not None and (site.folder.root / "scratch").is_dir():
+    if site.folder is not None and _has_ledgers(site.folder.root):
         return overview.describe(site.folder).get(name, "")
     spent = consent.status.ledgers.get(name)
     return "" if spent is None else f"{spent} (as of the last task)"

@@ -15,11 +15,11 @@ from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds.observed import WorkloadState
-from fedoperator.sites.agent.ledger import copies, task_records
+from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.steps import TaskState, next_step
 from fedoperator.sites.records import storage
-from fedoperator.sites.records.ledger import spending
+from fedoperator.sites.records.ledger import spending, task_records
 from fedtrain.contract import ROOT_ENV, TASK_ENV, UPDATE_FILE, Exit, Receipt, Role, encode_task
 from fedtrain.errors import DataError
 from fedtrain.privacy import accounting, ledger

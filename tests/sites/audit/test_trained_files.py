@@ -15,10 +15,10 @@ from benchmarks.harness import coordinator as harness
 from benchmarks.harness.coordinator import until
 from fedoperator.api import recipe
 from fedoperator.owner.state.audit import describe_line
-from fedoperator.sites.agent.ledger import task_records
 from fedoperator.sites.agent.ledger.copies import LedgerCopies
 from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.records.audit import formats, trained_files
+from fedoperator.sites.records.ledger import task_records
 from fedtrain.contract import (
     MAX_LISTED_FILES,
     TRAINED_FILES_LIMIT,

@@ -100,7 +100,7 @@ __all__ = [
 def read(folder: Path) -> Ledger:
     """Read the ledger in `folder` and, if it belongs to a site, the site's other ledgers.
 
-    Raises LedgerError if a file is damaged, and OSError if a file cannot be read.
+    Raises LedgerError if a file is damaged, and OSError if a file or folder cannot be read.
     """
     return _add_others(_read_folder(folder))
 
@@ -213,7 +213,7 @@ def _add_others(own: Ledger) -> Ledger:
     site = find_site(own.folder)
     if site is None:
         return own
-    folders = {site, *(path.resolve() for path in site.glob("*") if path.is_dir())}
+    folders = {site, *(path.resolve() for path in ledger_files.list_folders(site))}
     others = sorted(folders - {own.folder.resolve()})
     return replace(own, others=(*map(_read_folder, others), *_read_account(site)))
 
@@ -223,12 +223,12 @@ def _read_account(site: Path) -> list[Ledger]:
     if (account := ledger_files.find_account(site)) is None:
         return []
     found = [_read_folder(account)]
-    for other in sorted(account.glob(f"*{MEMBER_SUFFIX}")):
+    for other in ledger_files.list_members(account):
         if other.name == site.name:
             continue
         member = other.name.removesuffix(MEMBER_SUFFIX)
         for folder in list_site(other):
-            name = member if folder == other else f"{member}:{folder.name}"
+            name = ledger_members.name_part(member, "" if folder == other else folder.name)
             found.append(_rename(_read_folder(folder), member, account / name))
     return found
 

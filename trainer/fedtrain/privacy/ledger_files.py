@@ -74,12 +74,37 @@ def find_account(site: Path) -> Path | None:
     return site.parent if site.name.endswith(MEMBER_SUFFIX) else None
 
 
+def list_folders(parent: Path) -> list[Path]:
+    """The subfolders of `parent`, sorted, or none if it is missing. Raises OSError, unlike `glob`,
+    with which a folder that cannot be listed would seem to have spent nothing."""
+    try:
+        names = os.listdir(parent)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    return [parent / name for name in sorted(names) if is_folder(parent / name)]
+
+
+def is_folder(path: Path) -> bool:
+    """Raises OSError if that is unknown, which `Path.is_dir` hides since Python 3.14."""
+    try:
+        return stat.S_ISDIR(os.stat(path).st_mode)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            raise
+        return False
+
+
+def list_members(account: Path) -> list[Path]:
+    """The folders of the sites that share the limit in `account`. Raises OSError."""
+    return [path for path in list_folders(account) if path.name.endswith(MEMBER_SUFFIX)]
+
+
 def list_site(site: Path) -> list[Path]:
     """The site's folder, and those of its subfolders that have a ledger, each under one name."""
     found = {site.resolve(): site}
-    for path in sorted(site.glob("*"), key=lambda path: (path.is_symlink(), path)):
+    for path in sorted(list_folders(site), key=lambda path: (path.is_symlink(), path)):
         locks.refresh_folder(path)
-        if (path / FOLDER).is_dir():
+        if is_folder(path / FOLDER):
             found.setdefault(path.resolve(), path)
     return list(found.values())
 
@@ -145,9 +170,8 @@ def _read_successor(folder: Path, name: str, read: FileReader) -> bytes | None:
     """The complete document that was about to replace a missing file, if there is one.
 
     SMB may delete a file before it renames the successor, and that must not empty the ledger.
+    This applies to every file system, because the folder may have been copied from a share.
     """
-    if not mounts.find_mount(folder).is_smb:
-        return None
     locks.refresh_folder(folder / FOLDER)
     content = read(folder, _name_successor(name))
     return content if content and content.endswith(b"\n}\n") else None

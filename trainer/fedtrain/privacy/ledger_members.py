@@ -14,6 +14,11 @@ from fedtrain.privacy.ledger_state import Ledger
 _HIDDEN = "other"
 
 
+def name_part(member: str, part: str) -> str:
+    """What other sites call a part of the site `member`, or its top folder if `part` is empty."""
+    return f"{member}:{part}" if part else member
+
+
 def rename(part: Ledger, member: str, folder: Path) -> Ledger:
     """A part of the site `member` as other sites see it, under the name of `folder`. It has no
     limit, because a coordinator's script can set that of its own part."""

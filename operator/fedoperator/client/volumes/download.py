@@ -16,6 +16,10 @@ TOKENIZER = "+tokenizer"
 LINKS = "+links"
 """Appended to a folder's name, it follows links to files, as in the cache of Hugging Face."""
 
+ONLY = "+only="
+"""Appended to a folder's name with a list such as `a,b`, it takes only the files of those
+names, in that order. They may be replaced or deleted meanwhile, as those of a ledger are."""
+
 _END = ".end"
 """The archive's last member. Without it, an archive that breaks off after a file looks complete."""
 
@@ -36,9 +40,30 @@ def walk(top):
     for folder, folders, names in os.walk(top, onerror=fail):
         folders[:] = [name for name in folders if name[0] != "." and name != "lost+found"]
         yield from (os.path.join(folder, name) for name in sorted(names) if name[0] != ".")
+def fail_unless_gone(error):
+    if not isinstance(error, FileNotFoundError):
+        raise error
+def add_current(archive, folder, name):
+    # SMB deletes a file before it renames the successor.
+    for candidate in (name, "." + name + ".new", name):
+        member = tarfile.TarInfo(os.path.join(folder, candidate))
+        try:
+            descriptor = os.open(member.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        except FileNotFoundError:
+            continue
+        with open(descriptor, "rb") as file:
+            member.size = os.fstat(descriptor).st_size
+            return archive.addfile(member, file)
 os.chdir(sys.argv[1])
 with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", dereference=True) as archive:
     for wanted in sys.argv[2:]:
+        top, _, only = wanted.partition("{ONLY}")
+        if only:
+            for folder, folders, _ in os.walk(top, onerror=fail_unless_gone):
+                for name in only.split(","):
+                    if name not in folders:
+                        add_current(archive, folder, name)
+            continue
         kept = (".yaml", "config.json") if "{OUTLINE}" in wanted else ""
         kept = (".json", ".model") if "{TOKENIZER}" in wanted else kept
         for path in walk(wanted.partition("+")[0]):

@@ -7,7 +7,7 @@ from fedoperator.api.consent import DEFAULT_LEDGER
 from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.records.ledger import location, logged_spending
+from fedoperator.sites.records.ledger import location, logged_spending, spent
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain.privacy import ledger
 
@@ -29,15 +29,39 @@ def describe_loss(given: Path) -> list[str]:
     return [] if loss is None else [loss.describe(), *(f"- {one}" for one in loss.remedies)]
 
 
+def find_place(given: Path) -> Location | Path:
+    """What to pass to `read_spent`. Raises UsageError as `resolve_existing` does."""
+    if (site := find_site_ledger(given)) is None:
+        return _check_folder(given)
+    if site.name != DEFAULT_LEDGER and not site.shared_folder.is_dir():
+        names = ", ".join(one.name for one in location.list_ledgers(site.root))
+        unknown = f"the site has no privacy ledger named {site.name}; its ledgers: {names}"
+    elif site.part and not (site.folder.is_dir() or site.old_folder.is_dir() or given.is_dir()):
+        unknown = f"{given} is not a directory, nor one of the site's ledgers"
+    else:
+        return site
+    raise UsageError("\n".join(describe_loss(given)) or unknown)
+
+
+def read_after_change(given: Path) -> ledger.Ledger:
+    """What was spent in a ledger that a command has just written. Raises UsageError."""
+    try:
+        known = spent.read_spent(find_place(given))
+    except (ledger.LedgerError, OSError) as error:
+        raise UsageError(f"your change is saved, but the total cannot be read: {error}") from error
+    assert known is not None
+    return known
+
+
 def resolve_existing(given: Path) -> Path:
     """The ledger's folder. Raises UsageError if it is missing, or only contains ledgers."""
-    if (site := find_site_ledger(given)) is not None:
-        is_known = site.name == DEFAULT_LEDGER or site.shared_folder.is_dir()
-        if not is_known or (site.part and not (site.folder.is_dir() or site.old_folder.is_dir())):
-            unknown = f"{given} is not a directory, nor one of the site's ledgers"
-            raise UsageError("\n".join(describe_loss(given)) or unknown)
-        ledger.mark_site(site.whole.folder)  # the agent marks a ledger only when it first needs it
-        return site.folder
+    if isinstance(place := find_place(given), Path):
+        return place
+    ledger.mark_site(place.whole.folder)  # the agent marks a ledger only when it first needs it
+    return place.folder
+
+
+def _check_folder(given: Path) -> Path:
     folder = Path(os.path.abspath(given))
     if _is_out(folder) or (folder.name == "scratch" and _is_run(folder.parent)):
         out = folder if _is_out(folder) else folder.parent
@@ -74,7 +98,7 @@ def resolve_for_limit(given: Path, *, is_claim: bool) -> Path:
         ):
             return folder
     raise UsageError(
-        f"{given} is not a ledger directory; use scratch/ in a site agent's directory or "
+        f"{given} is not a ledger directory; use a site agent's directory or "
         "scratch/PARTICIPANT in a run directory, or add --claim for a new scratch claim"
     )
 

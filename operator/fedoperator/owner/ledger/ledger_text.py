@@ -3,6 +3,7 @@
 import dataclasses
 import math
 from collections.abc import Iterator
+from pathlib import Path
 
 from fedoperator.common.formatting import format_ranges, pluralize
 from fedoperator.sites.records.ledger import location, spending
@@ -85,6 +86,15 @@ def list_caveats(known: Ledger) -> Iterator[str]:
         shared = [one for one in updates if isinstance(one, SharedUpdate)]
         for sentence in spending.judge(shared, entry.exposure).explain() if updates else ():
             yield f"{entry.name}: {sentence}"
+
+
+def describe_other_ledgers(place: location.Location | Path) -> Iterator[str]:
+    """Name a site's other ledgers, so that one does not pass for all. Raises OSError."""
+    if isinstance(place, Path):
+        return
+    for other in location.list_ledgers(place.root):
+        if other.name != place.name and other.shared_folder.is_dir():
+            yield f"The ledger {other.name} is counted separately; see `--ledger {other.name}`."
 
 
 def summarize(known: Ledger) -> Iterator[str]:

@@ -12,7 +12,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.page import values
 from fedoperator.owner.state.audit import Charges
-from fedoperator.sites.records.ledger import location, logged_spending, spending
+from fedoperator.sites.records.ledger import logged_spending, spending, spent
 from fedtrain.contract import BudgetSettings
 from fedtrain.contract.spending import PrivateTraining
 from fedtrain.privacy import accounting, gaps, ledger, shares
@@ -21,11 +21,8 @@ from fedtrain.privacy.ledger import Ledger as Ledger
 
 def read(root: Path) -> dict[str, Ledger]:
     """The ledgers in an agent's folder, by name. Raises UsageError."""
-    places = [one for one in location.list_ledgers(root) if one.shared_folder.is_dir()]
     try:
-        for place in places:
-            ledger.mark_site(place.folder)  # otherwise its parts would not add up
-        return {place.name: ledger.read(place.folder) for place in places}
+        return spent.read_all(root)
     except (ledger.LedgerError, OSError) as error:
         raise UsageError(str(error)) from error
 

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from fedoperator.client.kube import KubeClient
+from fedoperator.client.volumes.download import ONLY
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import claim_reader
@@ -21,7 +22,7 @@ from fedoperator.owner.state.records import Records, describe_site
 from fedoperator.owner.state.requests import Draft
 from fedoperator.sites.records.audit import inspection, log
 from fedoperator.sites.records.audit.verify import Verdict
-from fedoperator.sites.records.ledger import location
+from fedoperator.sites.records.ledger import spent
 from fedoperator.sites.records.results import final_models, history
 from fedoperator.sites.records.trial import files
 
@@ -30,7 +31,8 @@ COPY_INTERVAL = 30.0
 
 _IDLE_INTERVAL = 300.0  # a training can end without a change to any consent
 _FIRST_WAIT = 1.0
-_FOLDERS = (log.FOLDER, location.FOLDER, history.FOLDER, final_models.FOLDER + claim_reader.OUTLINE)
+_LEDGERS = [folder + ONLY + ",".join(spent.FILES) for folder in spent.FOLDERS]
+_FOLDERS = (log.FOLDER, *_LEDGERS, history.FOLDER, final_models.FOLDER + claim_reader.OUTLINE)
 _MISSING = "your log, your privacy ledger, your models and which trainings have ended"
 
 

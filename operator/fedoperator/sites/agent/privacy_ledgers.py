@@ -17,16 +17,15 @@ from fedoperator.api.consent_status import Blocker, MissingTraining
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.ledger import charges, copies, migration, shared_updates, task_records
+from fedoperator.sites.agent.ledger import charges, copies, migration, shared_updates
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.records import nofollow, probe_notes, storage
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
-from fedoperator.sites.records.ledger import location, logged_spending, old_noise
+from fedoperator.sites.records.ledger import location, logged_spending, old_noise, task_records
 from fedoperator.sites.records.ledger.location import Location
-from fedoperator.sites.records.ledger.overview import read_whole
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,
@@ -55,7 +54,7 @@ def check_start(
     name = given.ledger or DEFAULT_LEDGER
     path = shlex.quote(str(Location(folder.root, name).old_folder))
     try:
-        ledgers = {one.name: read_whole(one) for one in location.list_ledgers(folder.root)}
+        ledgers = {one.name: _read_whole(one) for one in location.list_ledgers(folder.root)}
         losses = _find_losses(folder, ledgers)
         uncounted = _uncounted_claims(folder, offer, given, consents)
         part = copies.locate(folder.root, offer, given)
@@ -153,7 +152,7 @@ def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[Blo
     try:
         known = ledger.read(copies.locate(folder.root, offer, given).folder)
         ledgers = location.list_ledgers(folder.root) if earlier else []
-        parts = [part for one in ledgers for part in read_whole(one).site]
+        parts = [part for one in ledgers for part in _read_whole(one).site]
         found = list(gaps.find(earlier, task.participant, known, parts))
         # Only a pod sees the ledger that a version before 0.3.0 has left on a claim, and checks it.
         if given.scratch is None or known.count_of(task.uid) or is_recent:
@@ -164,6 +163,12 @@ def check_history(folder: RunDir, offer: Offer, given: SiteSettings) -> list[Blo
         return []
     remedy, missing = found[0].message, _describe_missing(found[0])
     return [blockers.build(Reason.LEDGER_INCOMPLETE, _LACKS_TRAININGS, remedy, missing=missing)]
+
+
+def _read_whole(whole: Location) -> Ledger:
+    """Read a ledger, after marking it as a site's, so that all its parts count together."""
+    ledger.mark_site(whole.folder)
+    return ledger.read(whole.folder)
 
 
 def _explain_unreadable(error: Exception) -> Blocker:
@@ -234,7 +239,7 @@ def _check_update(task: ParticipantTask, part: Location) -> Problem | None:
 
 
 def _record_unbounded(task: ParticipantTask, whole: Location) -> Problem | None:
-    known = read_whole(whole)
+    known = _read_whole(whole)
     if not known.allows_unbounded(task.uid):
         why = "the task has no privacy budget, and a limit is set"
         return charges.withhold("BudgetRequired", why)

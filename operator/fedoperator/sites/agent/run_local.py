@@ -166,6 +166,9 @@ def run(options: SiteOptions) -> int:
                         executor.save_rounds(signals.should_kill, watch)
                 finally:
                     executor.stop(signals.should_kill)
+            # The owner may never start this agent again, so complete the ledger now.
+            if fault := agent.copies.poll(host.statuses()):
+                agent.log(f"{fault} at the next start")
             if not signals.received:
                 retention.sweep_at_exit(folder)
                 agent.log(ending.describe())

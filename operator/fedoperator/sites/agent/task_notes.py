@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.records import nofollow
 from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.audit import trained_files
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 from fedtrain.contract import (
     EVALUATION_ERROR_FILE,
     LOCAL_RESULT_NOTE,

@@ -9,6 +9,7 @@ turns/             a ticket for each membership that waits for its turn
 import contextlib
 import hashlib
 import os
+import re
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,6 +20,7 @@ from fedtrain.common import locks
 
 HOME_ENV = "FEDTRAIN_HOME"
 _ID_FILE, _MEMBERSHIP_FILE, _FOLDERS = "account", "membership", "folders"
+_MEMBERSHIP_NAME = re.compile(r".+-[0-9a-f]{8}")
 
 
 def find_home() -> Path:
@@ -30,12 +32,25 @@ def is_membership(root: Path) -> bool:
     return os.path.exists(root / _MEMBERSHIP_FILE)
 
 
+def is_home(folder: Path) -> bool:
+    return os.path.isfile(folder / _ID_FILE)
+
+
 def list_memberships(home: Path) -> list[Path]:
-    return sorted(path.parent for path in home.glob(f"*/{_MEMBERSHIP_FILE}"))
+    """Raises OSError if one may be hidden, because its tasks may have spent from the limit."""
+    if not os.path.isdir(home):
+        return []
+    paths = [home / name for name in sorted(os.listdir(home))]
+    for path in paths:
+        # Other folders, such as a volume's lost+found, need not be readable.
+        if _MEMBERSHIP_NAME.fullmatch(path.name) and os.path.isdir(path):
+            os.listdir(path)
+    return [path for path in paths if is_membership(path)]
 
 
 def list_sharing(root: Path) -> list[Path]:
-    """The agents' folders that share their ledgers with `root`, which comes first."""
+    """The agents' folders that share their ledgers with `root`, which comes first. Raises
+    OSError."""
     if not is_membership(root):
         return [root]
     root = root.resolve()

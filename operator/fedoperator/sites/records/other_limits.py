@@ -26,7 +26,11 @@ def describe(root: Path, consent: Consent, spec: ConsentSpec) -> list[str]:
     """A warning for each limit that a training would escape if the site in `root` allowed it."""
     if not (data := request_text.find_data_folder(consent, spec)):
         return []
-    warnings, sharing = [], account.list_sharing(root.resolve())
+    try:
+        sharing = account.list_sharing(root.resolve())
+    except OSError as error:
+        return [escape.line(f"The account's other privacy limits cannot be read ({error}).")]
+    warnings = []
     for other in account.list_known():
         if other not in sharing and (limit := _describe_limit(other, data)):
             warnings.append(escape.line(f"The site in {other} {limit}. {_CONSEQUENCE}"))

@@ -8,27 +8,28 @@ import os
 import re
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from fedoperator.api.base import NAME_PATTERN, UID_PATTERN
-from fedoperator.cli import parsing, site_flags, table
-from fedoperator.cli.commands.privacy import lost_ledger
+from fedoperator.cli import parsing, table
+from fedoperator.cli.commands.privacy import ledger_flags, lost_ledger
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.ledger import ledger_check, ledger_text
 from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import ledger_changes
-from fedoperator.sites.records.ledger import location, old_noise
+from fedoperator.sites.records.ledger import location, old_noise, spent
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger
 from fedtrain.privacy.ledger_ids import Update, repeat
 
 _FOLDER = """\
-FOLDER is scratch/ or ledgers/NAME in a site agent's directory, scratch/PARTICIPANT in a run
-directory, or the root of a participant's scratch volume. On a cluster, write pvc/NAME for a scratch
-claim, which is then mounted in a temporary pod."""
+At a site, the command uses your account's ledger, or the one that --out and --ledger select. FOLDER
+can be the directory of an account, an agent or one of their ledgers. Without a site, it is
+scratch/PARTICIPANT in a run directory, or the root of a participant's scratch volume. On a cluster,
+write pvc/NAME for a scratch claim, which is then mounted in a temporary pod."""
 SHOW = f"""\
-Show how much of each person's differential privacy budget each training has spent. With
-shared noise there is a second total, which applies if secure aggregation fails.
+Show how much of each person's differential privacy budget each training has spent, including
+the steps of running and interrupted tasks. With shared noise there is a second total, which
+applies if secure aggregation fails.
 
 {_FOLDER}"""
 LIMIT = f"""\
@@ -48,9 +49,7 @@ OLD_NOISE = """\
 Choose whether a site sends updates whose noise came from a fedtrain before 0.3.0. That noise is
 predictable, so whoever sees such an update may be able to remove it. Until you choose, a ledger
 with a limit refuses these updates, and one without a limit accepts them. A refused update stays
-at the site and spends no budget.
-
-FOLDER is scratch/ or ledgers/NAME in a site agent's directory."""
+at the site and spends no budget."""
 RECOVER = """\
 Add missing rounds to a ledger that you restored from a backup. Each missing round before --round
 is counted once, and --round itself is counted --attempt times. Repeat the command for any
@@ -68,7 +67,7 @@ def add_parser(commands: parsing.Commands) -> None:
     show = parsing.add_command(
         subcommands, "show", help="show the budget spent so far", description=SHOW
     )
-    _add_place(show, "folder", nargs="?")
+    ledger_flags.add_arguments(show, "folder", nargs="?")
     parsing.add_output_flag(show)
     show.set_defaults(act=functools.partial(_dispatch, "show", _show))
 
@@ -115,7 +114,7 @@ def add_parser(commands: parsing.Commands) -> None:
     for parser in (allow, recover, *answers):
         parser.add_argument("uid", metavar="UID", type=_uid, help="the training's UID")
     for parser in (limit, allow, noise, recover, *answers):
-        _add_place(parser, "--folder")
+        ledger_flags.add_arguments(parser, "--folder")
     limit.add_argument(
         "--claim",
         action="store_true",
@@ -124,33 +123,6 @@ def add_parser(commands: parsing.Commands) -> None:
     for parser in (show, limit, allow, recover, *answers):
         parsing.add_image_flag(parser)
         parsing.add_cluster_flags(parser)
-
-
-def _add_place(parser: argparse.ArgumentParser, name: str, **how: Any) -> None:
-    parser.set_defaults(fail=parser.error)
-    place = parser.add_mutually_exclusive_group()
-    place.add_argument(name, metavar="FOLDER", type=Path, help="ledger directory", **how)
-    place.add_argument(
-        "--out",
-        metavar="DIR",
-        type=Path,
-        help="agent directory of a site, for its default ledger (default: your account's site)",
-    )
-
-
-def _resolve_folder(options: argparse.Namespace) -> Path:
-    if options.folder is not None:
-        return Path(options.folder)
-    # All memberships have the same limit and the same total.
-    is_shared = "uid" not in options and "choice" not in options
-    site_flags.default_to_account(options, uid=vars(options).get("uid"), takes_any=is_shared)
-    if options.out is None:
-        options.fail("this account has no site; name a ledger's FOLDER, or a site with --out")
-    folder = location.Location(options.out).old_folder
-    if ledger_check.find_site_ledger(folder) is None:
-        remedy = "start `fedtrain site run` there once, or name a ledger as FOLDER"
-        raise UsageError(f"--out {options.out} is not the directory of an agent; {remedy}")
-    return folder
 
 
 def _add_answers(commands: parsing.Commands) -> list[argparse.ArgumentParser]:
@@ -195,7 +167,8 @@ def _dispatch(
     verb: str, act: Callable[[argparse.Namespace], int], options: argparse.Namespace
 ) -> int:
     """Run a command on this machine, or in a pod if FOLDER is pvc/NAME and no directory."""
-    options.folder = _resolve_folder(options)
+    with _as_usage_errors():
+        options.folder = ledger_flags.resolve(options)
     claim = re.fullmatch(r"pvc/([a-z0-9][-.a-z0-9]*)", options.folder.as_posix())
     if claim is None or os.path.isdir(options.folder):
         if options.namespace or options.context or options.kubeconfig or options.image:
@@ -216,9 +189,13 @@ def _dispatch(
 
 def _show(options: argparse.Namespace) -> int:
     with _as_usage_errors():
-        known = ledger.read(ledger_check.resolve_existing(options.folder))
-        policy = list(_describe_old_noise(options.folder, known))
+        place = ledger_check.find_place(options.folder)
+        known = spent.read_spent(place)
         lost = ledger_check.describe_loss(options.folder)
+        others = list(ledger_text.describe_other_ledgers(place))
+        if known is None:
+            return _show_missing(options, place, lost, others)
+        policy = list(_describe_old_noise(options.folder, known))
     if options.output == "json":
         parsing.print_json(ledger_text.to_json(known) | ({"lost": lost} if lost else {}))
         return 0
@@ -236,7 +213,25 @@ def _show(options: argparse.Namespace) -> int:
             print("PEOPLE is a noisy count, so it may differ from the number in your data.")
         print()
     totals = lost or [*ledger_text.summarize(known), *ledger_text.describe_shared(known)]
-    print("\n".join([*totals, *ledger_text.list_caveats(known), *policy]))
+    print("\n".join([*totals, *ledger_text.list_caveats(known), *others, *policy]))
+    return 0
+
+
+def _show_missing(
+    options: argparse.Namespace, place: location.Location | Path, lost: list[str], others: list[str]
+) -> int:
+    """Say that there is no ledger. At a site that is not an error, because it may be new."""
+    if isinstance(place, Path):
+        raise UsageError(
+            f"there is no privacy ledger in {options.folder}; if a training has used this data, "
+            "its ledger is elsewhere or lost; see `fedtrain privacy show --help`"
+        )
+    if options.output == "json":
+        empty = ledger_text.to_json(Ledger(folder=place.folder))
+        parsing.print_json(empty | {"missing": True} | ({"lost": lost} if lost else {}))
+    else:
+        advice = lost or ["Unless this site is new, restore the ledger from a backup."]
+        print("\n".join([f"This site has no privacy ledger named {place.name}.", *advice, *others]))
     return 0
 
 
@@ -248,7 +243,7 @@ def _limit(options: argparse.Namespace) -> int:
             _store_limit(folder, ledger_check.find_site_ledger(options.folder), limit)
         except (ValueError, OSError) as error:
             raise UsageError(f"the limit was not written: {error}") from error
-        known = ledger.read(folder)
+        known = ledger_check.read_after_change(options.folder)
         totals = ledger_check.describe_loss(options.folder) or ledger_text.summarize(known)
         print("\n".join([*totals, *_describe_old_noise(options.folder, known)]))
     return 0
@@ -272,9 +267,7 @@ def _allow(options: argparse.Namespace) -> int:
     with _as_usage_errors():
         folder = ledger_check.resolve_existing(options.folder)
         if not ledger.read(folder).owner_limits:
-            raise UsageError(
-                f"the ledger in {options.folder} has no limit, so no exemption is needed"
-            )
+            raise UsageError(f"the ledger in {folder} has no limit, so no exemption is needed")
         if (site := ledger_check.find_site_ledger(options.folder)) is not None:
             ledger_changes.record_exemption(site.root, site.name, options.uid)
         ledger.update(folder, add_allowance)
@@ -286,8 +279,8 @@ def _allow(options: argparse.Namespace) -> int:
 
 
 def _choose_old_noise(options: argparse.Namespace) -> int:
-    options.folder = _resolve_folder(options)
     with _as_usage_errors():
+        options.folder = ledger_flags.resolve(options)
         folder = ledger_check.resolve_existing(options.folder)
         site = ledger_check.find_site_ledger(options.folder)
         if site is None or not location.is_migrated(site.root):
@@ -315,7 +308,7 @@ def _recover(options: argparse.Namespace) -> int:
     def recover_entries(known: Ledger) -> Ledger:
         lines, shared = known.lines_of(options.uid), known.shared_of(options.uid)
         if not lines and not shared:
-            message = f"the ledger in {options.folder} has no round of the training {options.uid}"
+            message = f"the ledger in {known.folder} has no round of the training {options.uid}"
             raise UsageError(f"{message}; see `fedtrain privacy recover --help`")
         rounds = (shared or lines)[0].rounds
         if not (1 <= options.round <= rounds and options.attempt >= 1):
@@ -336,7 +329,8 @@ def _recover(options: argparse.Namespace) -> int:
         )
 
     with _as_usage_errors():
-        known = ledger.update(ledger_check.resolve_existing(options.folder), recover_entries)
+        ledger.update(ledger_check.resolve_existing(options.folder), recover_entries)
+        known = ledger_check.read_after_change(options.folder)
         lost = ledger_check.describe_loss(options.folder)
     print("\n".join(lost or ledger_text.summarize(known)))
     return 0

@@ -46,10 +46,11 @@ def charge(options: argparse.Namespace) -> int:
                 "nothing was charged, because without a limit this budget would serve as one and "
                 f"be used up; first {gaps.advise_limit(known, loss.limit if loss else None)}"
             )
-        known = ledger.update(known.folder, add_charge)
+        ledger.update(known.folder, add_charge)
         lost = ledger_check.describe_loss(options.folder)
     except (ValueError, OSError) as error:
         raise UsageError(f"the training cannot be charged: {error}") from error
+    known = ledger_check.read_after_change(_name_whole(options.folder))
     print("\n".join(lost or ledger_text.summarize(known)))
     return 0
 
@@ -66,10 +67,13 @@ def declare_other_people(options: argparse.Namespace) -> int:
 
 
 def _resolve(given: Path) -> Path:
+    return gaps.locate_answers(ledger_check.resolve_existing(_name_whole(given)))
+
+
+def _name_whole(given: Path) -> Path:
     """At a site, an answer belongs to the whole ledger, because the part may not exist yet."""
     site = ledger_check.find_site_ledger(given)
-    folder = ledger_check.resolve_existing(given if site is None else site.whole.old_folder)
-    return gaps.locate_answers(folder)
+    return given if site is None else site.whole.old_folder
 
 
 def _record(options: argparse.Namespace, event: str, **fields: float) -> None:

@@ -60,7 +60,7 @@ def _build_without_training(
     saved = saved_settings.read_spec(claim)
     if mount.claim == SITE_CLAIM or (not saved and server.read_claim(SITE_CLAIM)):
         raise UsageError(
-            "at a site, the agent keeps the ledger; pass /site/scratch to `kubectl exec "
+            "at a site, the agent keeps the ledger; pass --out /site to `kubectl exec "
             f"deploy/fedtrain-agent -n {server.namespace} -- python -m fedoperator.cli privacy`"
         )
     installed = find_installation(server)

@@ -1,7 +1,7 @@
 """Keeps a site's privacy ledgers where only the agent and the owner's commands write them.
 
 `migration` moves in what earlier versions kept in the scratch.
-`copies` gives each task a copy of its ledger, and remembers that in a record of `task_records`.
+`copies` gives each task a copy of its ledger, and remembers that in a `TaskRecord`.
 Afterwards `charges` decides what to take over.
 `resident_folders` moves that copy to where processes that stay between tasks expect it.
 `recent` spares the agent's loop from reading unchanged ledgers again and again.

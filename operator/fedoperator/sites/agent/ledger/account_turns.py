@@ -9,8 +9,8 @@ from pathlib import Path
 from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.runtime import processes, status_file
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.ledger import task_records
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
+from fedoperator.sites.records.ledger import task_records
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 
 _FOLDER = "turns"
 _TICKET_SECONDS = 5.0

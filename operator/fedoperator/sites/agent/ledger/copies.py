@@ -21,13 +21,12 @@ from fedoperator.sites.agent.ledger import (
     migration,
     old_failures,
     shared_updates,
-    task_records,
     turns,
 )
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.records import account, nofollow, storage
-from fedoperator.sites.records.ledger import old_noise
+from fedoperator.sites.records.ledger import old_noise, task_records, untrusted
 from fedoperator.sites.records.ledger.location import COPIES_FOLDER, Location
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 from fedtrain.contract import Role, encode_task
 from fedtrain.privacy import ledger, ledger_shared
 from fedtrain.privacy.ledger import Ledger, LedgerError
@@ -259,9 +258,9 @@ class LedgerCopies:
             # Otherwise the copy would take back a limit that the owner has raised since.
             if found.own_limit and [found.own_limit.epsilon, found.own_limit.delta] == record.limit:
                 found = replace(found, own_limit=None)
-            charges_first = record.is_probe or charges.charges_first(self._root, found.folder)
+            charges_first = record.is_probe or untrusted.charges_first(self._root, found.folder)
             if charges_first:
-                found = charges.drop_unconfirmed(found, record.key)
+                found = untrusted.drop_unconfirmed(found, record.key)
             is_old = not charges_first and record.key is not None and record.shared_task is None
             is_cut = is_old and charges.may_have_stepped(workload, has_run=record.has_run)
             if is_cut and old_noise.is_refused(part, ledger.read(part.folder)):
@@ -296,7 +295,7 @@ class LedgerCopies:
 
     def _read_copy(self, record: TaskRecord) -> Ledger:
         folder = record.locate_copy(self._root) / record.part
-        return charges.parse(folder, charges.read_files(self._root, folder))
+        return untrusted.parse(folder, untrusted.read_files(self._root, folder))
 
     def _add_old_line(self, record: TaskRecord, found: Ledger) -> Ledger:
         """Add the task's line if its library is so old that it wrote it to the scratch."""
@@ -305,9 +304,11 @@ class LedgerCopies:
             return found
         if not nofollow.list_folder(part.whole.old_folder, part.old_folder / ledger.FOLDER):
             return found
-        old = charges.read_files(part.whole.old_folder, part.old_folder)
+        old = untrusted.read_files(part.whole.old_folder, part.old_folder)
         text = {name: old[name] for name in old.keys() & {ledger.LEDGER_FILE}}
-        lines = [one for one in charges.parse(part.old_folder, text).lines if one.key == record.key]
+        lines = [
+            one for one in untrusted.parse(part.old_folder, text).lines if one.key == record.key
+        ]
         taken = sum(one.key == record.key for one in found.predictable_lines)
         return replace(found, lines=(*found.lines, *lines[taken:]))
 

@@ -15,10 +15,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from fedoperator.common import files
-from fedoperator.sites.agent.ledger import charges, task_records
+from fedoperator.sites.agent.ledger import charges
 from fedoperator.sites.records import nofollow
 from fedoperator.sites.records.audit import ledger_changes
-from fedoperator.sites.records.ledger import location
+from fedoperator.sites.records.ledger import location, task_records, untrusted
 from fedoperator.sites.records.ledger.location import Location
 from fedoperator.sites.records.results import final_models
 from fedtrain.privacy import ledger
@@ -85,13 +85,13 @@ def take_over_changes(root: Path) -> None:
 
 def _take_over_part(part: Location) -> None:
     try:
-        found = charges.read_files(part.whole.old_folder, part.old_folder)
+        found = untrusted.read_files(part.whole.old_folder, part.old_folder)
         digests, seen = _hash_files(found), _read_seen(part.folder)
         changed = {name: found[name] for name in found if digests[name] != seen.get(name)}
         # Each of these files says what the entries of the others mean.
         if (linked := {ledger.LEDGER_FILE, ledger.SHARED_FILE, ledger.IDS_FILE}) & changed.keys():
             changed |= {name: found[name] for name in found.keys() & linked}
-        entries = charges.parse(part.old_folder, changed)
+        entries = untrusted.parse(part.old_folder, changed)
     except ledger.LedgerError as error:
         remedy = f"the ledger has moved to {part.folder}, so you can also delete the old file"
         raise ledger.LedgerError(f"{error}; {remedy}") from error

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from fedoperator.sites.agent.ledger import turns
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.records.ledger.location import Location
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 from fedtrain.contract import ParticipantTask
 from fedtrain.privacy import accounting, ledger, ledger_ids
 from fedtrain.privacy.ledger import Ledger, LedgerLine

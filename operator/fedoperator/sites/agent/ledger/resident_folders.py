@@ -11,8 +11,8 @@ from collections.abc import Container
 from pathlib import Path
 
 from fedoperator.common import files
-from fedoperator.sites.agent.ledger import task_records
 from fedoperator.sites.records import nofollow
+from fedoperator.sites.records.ledger import task_records
 from fedoperator.sites.records.ledger.location import COPIES_FOLDER
 from fedtrain.privacy.ledger import LedgerError
 

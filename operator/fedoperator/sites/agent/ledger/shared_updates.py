@@ -15,13 +15,13 @@ from fedoperator.api.consent_status import Blocker
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime import roster_terms
 from fedoperator.sites.agent.ledger import charges
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.records import nofollow
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.ledger import location
 from fedoperator.sites.records.ledger.location import Location
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 from fedtrain.contract import ROSTER_FILE, UPDATE_FILE, ParticipantTask, Receipt, Role, decode_task
 from fedtrain.privacy import ledger, ledger_shared, shares
 from fedtrain.privacy.ledger import Ledger, SharedUpdate

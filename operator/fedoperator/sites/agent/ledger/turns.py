@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 from fedtrain.privacy import ledger, ledger_ids
 from fedtrain.privacy.ledger import Ledger
 

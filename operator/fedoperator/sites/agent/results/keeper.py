@@ -24,7 +24,6 @@ from fedoperator.protocol.notices import (
 )
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.ledger.task_records import TaskRecord
 from fedoperator.sites.agent.models import download
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.results import figures
@@ -35,6 +34,7 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError, GatewayRejected, RequestCancelled
 from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.ledger.task_records import TaskRecord
 from fedoperator.sites.records.results import final_models, lines
 from fedoperator.sites.records.results.history import Entry, History
 from fedtrain.contract import RecordCounts

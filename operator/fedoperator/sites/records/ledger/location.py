@@ -7,7 +7,7 @@
 A membership of the account has its ledgers beside its folder, in `privacy-ledgers/NAME/ID.member/`.
 The limit in `privacy-ledgers/NAME/` then applies to all memberships together.
 
-Owners still name a ledger by its old folder, which holds it until an agent has migrated the site.
+A ledger's old folder holds it until an agent has migrated the site, and still names it afterwards.
 """
 
 import re
@@ -18,6 +18,7 @@ from fedoperator.api.base import NAME_PATTERN
 from fedoperator.api.consent import DEFAULT_LEDGER
 from fedoperator.sites.records import account
 from fedtrain.privacy.ledger import MEMBER_SUFFIX
+from fedtrain.privacy.ledger_files import list_folders
 
 FOLDER = "privacy-ledgers"
 COPIES_FOLDER = "ledger-copies"
@@ -68,10 +69,23 @@ def _find_parent(root: Path) -> Path:
 
 
 def list_ledgers(root: Path, *, old: bool = False) -> list[Location]:
-    """The site's ledgers, the default one first; with `old`, those in the old folders."""
+    """The site's ledgers, the default one first; with `old`, those in the old folders. Raises
+    OSError."""
     parent = _find_parent(root) if is_migrated(root) and not old else root / _OLD_NAMED_FOLDER
-    named = {path.name for path in parent.glob("*/")} - {DEFAULT_LEDGER}
+    named = {path.name for path in list_folders(parent)} - {DEFAULT_LEDGER}
     return [Location(root, name) for name in (DEFAULT_LEDGER, *sorted(named))]
+
+
+def parse_shared(folder: Path) -> tuple[Path, str | None] | None:
+    """The account's folder that an absolute path belongs to, and the ledger that it names, if any.
+    A path that belongs to one membership is left to `parse`."""
+    parent, name = folder.parent, folder.name
+    if account.is_home(folder):
+        return folder, None
+    if name in (FOLDER, _OLD_DEFAULT_FOLDER) and account.is_home(parent):
+        return parent, None if name == FOLDER else DEFAULT_LEDGER
+    is_named = parent.name in (FOLDER, _OLD_NAMED_FOLDER) and re.fullmatch(NAME_PATTERN, name)
+    return (parent.parent, name) if is_named and account.is_home(parent.parent) else None
 
 
 def parse(folder: Path) -> Location | None:

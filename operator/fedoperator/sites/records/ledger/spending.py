@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fedoperator.api.guarantee import Exposure
 from fedoperator.common.formatting import pluralize
-from fedoperator.sites.records.ledger import location
+from fedoperator.sites.records.ledger import spent
 from fedoperator.verdicts import guarantee
 from fedtrain.cards.model_card import NOT_GUARANTEED
 from fedtrain.contract import describe_shared_noise
@@ -30,7 +30,7 @@ def describe(
     """What the training `uid` has spent at `site`, in `root`. `claimed` is what its last task
     said, which counts only if it had no budget: ledgers before 0.3.0 may lack such trainings."""
     try:
-        ledgers = [ledger.read(one.folder) for one in location.list_ledgers(root)]
+        ledgers = list(spent.read_all(root).values())
     except (ledger.LedgerError, OSError):
         return "unknown, because the site's ledger cannot be read"
     parts = [part for known in ledgers for part in known.site]
@@ -43,8 +43,8 @@ def describe(
         return "unknown, because the site's ledger has no update of this training"
     # The parts of a ledger are about the same people, and different ledgers about different ones.
     delta = (lines or shared)[0].delta
-    spent = max(known.site_epsilon(delta, uid) for known in ledgers)
-    epsilon = f"epsilon {ledger.format_epsilon(spent)}"
+    most = max(known.site_epsilon(delta, uid) for known in ledgers)
+    epsilon = f"epsilon {ledger.format_epsilon(most)}"
     if predictable := sum(line.uid == uid for part in parts for line in part.predictable_lines):
         return (
             f"{NOT_GUARANTEED}: {predictable} of {pluralize(len(lines), 'update')} from the site "

@@ -12,8 +12,10 @@ from fedoperator.sites.records.ledger.location import COPIES_FOLDER, Location
 from fedtrain.common import locks
 from fedtrain.contract import Product, Role
 from fedtrain.privacy import ledger
+from fedtrain.privacy.ledger_files import list_folders
 
 _FILE, _RESIDENT_FILE = "task.json", "resident.txt"
+FILES = (_FILE, _RESIDENT_FILE)
 
 
 class TaskRecord(StatusModel):
@@ -95,7 +97,7 @@ def read(root: Path, offer_id: str) -> TaskRecord | None:
 
 def read_all(root: Path) -> list[TaskRecord]:
     locks.refresh_folder(root / COPIES_FOLDER)  # another membership may run on another machine
-    folders = [path for path in sorted((root / COPIES_FOLDER).glob("*/")) if not path.is_symlink()]
+    folders = [path for path in list_folders(root / COPIES_FOLDER) if not path.is_symlink()]
     for path in folders:
         locks.refresh_folder(path)
     return [record for path in folders if (record := read(root, path.name)) is not None]
