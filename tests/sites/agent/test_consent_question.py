@@ -58,7 +58,7 @@ def test_it_shows_coordinator_rounds_budget_and_how_to_try(consents: FileConsent
     assert rows["Coordinator"] == "https://fed.example.org"
     assert rows["Rounds"].startswith("7 planned")
     assert "add at most epsilon 3.0000001" in rows["Privacy"]
-    assert "No training has spent anything" in rows["Ledger"]
+    assert "no ledger here" in rows["Ledger"]
     assert rows["Sends"].startswith("updates of all tensors except head.*, norm")
     assert any(f"fedtrain site check {NAME} --out x" in line for line in lines)
 

@@ -149,7 +149,7 @@ def test_the_question_shows_what_is_spent(
         assert main.main(["consent", NAME, "--out", str(folder.root)]) == 0
         return " ".join(capsys.readouterr().out.split())
 
-    assert "ledger is new" in asked()
+    assert "no ledger here" in asked()
     spent = ledger.record(folder.scratch("another-name"), LINE).epsilon(1e-5)
     assert f"epsilon {ledger.format_epsilon(spent)} of 3" in asked()
     assert "fedtrain privacy allow" not in asked()
