@@ -149,6 +149,14 @@ def test_a_missing_ledger_is_not_an_empty_one(site, run, lost):
     assert "no privacy ledger" in run("show", site.root / "sent", code=1)
 
 
+def test_the_page_of_a_new_membership_has_a_ledger_and_notices_its_loss():
+    site = OwnedSite(account.create_membership("north", "https://a.example"))
+    assert ledgers.read(site.root)["default"].is_new
+    privacy("limit", 5)
+    shutil.rmtree(Location(site.root).shared_folder)
+    assert "lacks your limit of epsilon 5" in site.read()
+
+
 def test_a_damaged_copy_gives_no_total_but_the_limit_can_be_lowered(site, run):
     work = site.train(site.start())
     (site.copy(work) / "privacy/ledger.json").write_text("{")

@@ -65,10 +65,11 @@ def describe_site(
             gaps.append(f"The audit log cannot be read: {error}.")
         try:
             known = ledgers.read(records.root)
-            lost = ledgers.describe_losses(records.root) if known and digest else {}
+            keeps_ledgers = bool(known) or (site.folder is not None and not is_copy)
+            lost = ledgers.describe_losses(records.root) if keeps_ledgers and digest else {}
         except UsageError as error:
             gaps.append(f"The privacy ledger cannot be read: {error}.")
-        if known == {} and digest is not None and digest.totals.trainings:
+        if known == {} and not lost and digest is not None and digest.totals.trainings:
             known = None
             gaps.append(_NO_LEDGER)
         found = History(records.root)

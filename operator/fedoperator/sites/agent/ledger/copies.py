@@ -167,6 +167,7 @@ class LedgerCopies:
             if migration.migrate(self._root):
                 for line in migration.describe_move(self._root):
                     self._log(line)
+            ledger.mark_site(Location(self._root).folder)  # a new membership has no ledger yet
             (self._root / COPIES_FOLDER).mkdir(exist_ok=True)
             files.sync_directory(self._root)
             records = {record.id: record for record in task_records.read_all(self._root)}
