@@ -29,6 +29,8 @@ STORED, FULL = ResultReport(digest=DIGEST), ResultReport(digest=DIGEST, reason="
     ("site", "awaited", "awaited_in_rerun", "words"),
     [
         (Confirmation(), False, False, ""),
+        (Confirmation(is_unaware=True).after_restart(), True, True, "may not have heard"),
+        (Confirmation(is_unaware=True, is_away=True), False, True, "may not have heard"),
         (Confirmation(is_due=True, result=STORED), False, False, ""),
         (Confirmation(is_due=True, can_fetch=True), True, True, "--wait-for-sites"),
         (Confirmation(is_due=True), True, True, "not connected"),

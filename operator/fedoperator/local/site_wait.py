@@ -1,5 +1,5 @@
 """Keeps `fedtrain run --listen` going after the training has ended or was suspended, until its
-sites have stopped working and have fetched the final model."""
+sites have heard of that, have stopped working and have fetched the final model."""
 
 import time
 from collections import defaultdict
@@ -29,19 +29,23 @@ def is_awaited(site: Confirmation, *, is_rerun: bool) -> bool:
     of the missing sites, so a rerun also waits for those that are away."""
     if site.is_away and not is_rerun:
         return False
+    if site.is_busy or site.is_unaware:
+        return True
     has_failed = site.result is not None and not site.is_outdated
-    return site.is_busy or (site.lacks_result and not has_failed and site.can_fetch is not False)
+    return site.lacks_result and not has_failed and site.can_fetch is not False
 
 
 def describe_missing(sites: Mapping[str, Confirmation]) -> Iterator[str]:
     """Name the sites that may still be working or lack the final model, each with the remedy."""
     groups = defaultdict[str, list[str]](list)
+    remedy = f"{_RERUN} when the agent can connect, or ask the owner to stop it"
     for name, site in sites.items():
         if site.is_busy:
-            remedy = f"{_RERUN} when the agent can connect, or ask the owner to stop it"
             groups[f"no confirmation that the work has stopped at {{}}; {remedy}"].append(name)
         if site.lacks_result:
             groups[f"the final model has not reached {{}}{_explain_missing(site)}"].append(name)
+        elif site.is_unaware and not site.is_busy:
+            groups[f"{{}} may not have heard that the training has stopped; {remedy}"].append(name)
     for text, names in groups.items():
         yield text.format(join_first(names, _MAX_NAMES))
 
@@ -74,7 +78,6 @@ def wait_for_sites(
     """
     polled_at, waited = time.monotonic(), 0.0
     has_printed, were_busy = False, set[str]()
-    what = "fetch the final model" if phase == "Succeeded" else "stop"
     while True:
         gateway.poll()
         if is_resumed is not None and (is_resumed() or signals.received):
@@ -87,6 +90,8 @@ def wait_for_sites(
         is_current = found.phase == phase
         if (is_current and not awaited) or signals.received or waited >= limit.total_seconds():
             break
+        is_fetching = any(found.sites[name].lacks_result for name in awaited)
+        what = "fetch the final model" if is_fetching else "stop"
         if is_current and not has_printed and waited >= _QUIET_SECONDS:
             names = join_first(awaited, _MAX_NAMES)
             # The console would escape the no-break spaces in a duration.

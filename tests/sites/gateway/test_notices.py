@@ -105,6 +105,22 @@ def test_the_model_is_withheld_unless_the_training_has_succeeded_and_shares_it(
     assert coordinator.ask(south, "GET", "offers").json["trainings"] == {}
 
 
+def test_an_idle_site_is_unaware_of_the_end_until_it_confirms_the_last_listing(
+    coordinator: Coordinator, north: str
+) -> None:
+    coordinator.announce(north, "absent")
+    wait_for_notice(coordinator, north, "Training")
+    coordinator.announce(north, "absent", phase="Failed")
+    wait_for_notice(coordinator, north, "Failed")  # a stalled agent may never read this answer
+    until(lambda: coordinator.confirmation(north).is_unaware)
+    assert not coordinator.confirmation("absent").is_unaware  # it has never connected
+    mark = coordinator.ask(north, "GET", "offers").json["mark"]
+    with ThreadPoolExecutor() as threads:
+        threads.submit(coordinator.ask, north, "GET", f"offers?after={mark}")
+        until(lambda: not coordinator.confirmation(north).is_unaware)
+        coordinator.announce(north)  # this ends the poll
+
+
 def test_a_site_is_busy_until_it_confirms_a_listing_without_work_or_resident_scripts(
     coordinator: Coordinator, north: str
 ) -> None:

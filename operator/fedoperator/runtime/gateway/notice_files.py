@@ -32,6 +32,7 @@ class Confirmation(Message):
         can_fetch: Whether its agent is new enough to fetch the model; None until it connects.
         result: Its last report about the model.
         is_outdated: Whether that report went to an earlier gateway, so that a failure may be over.
+        is_unaware: Whether its agent has yet to confirm that the training is over or suspended.
     """
 
     is_busy: Annotated[StrictBool, Field(alias="busy")] = False
@@ -40,6 +41,10 @@ class Confirmation(Message):
     can_fetch: StrictBool | None = None
     result: ResultReport | None = None
     is_outdated: Annotated[StrictBool, Field(alias="outdated")] = False
+    is_unaware: Annotated[StrictBool, Field(alias="unaware")] = False
+
+    def is_omitted(self, key: str, value: object) -> bool:
+        return key == "unaware" and not value
 
     @property
     def has_result(self) -> bool:
@@ -51,7 +56,9 @@ class Confirmation(Message):
 
     def after_restart(self) -> Self:
         """The facts that still hold for a new gateway."""
-        return type(self)(is_busy=self.is_busy, result=self.result, is_outdated=True)
+        return type(self)(
+            is_busy=self.is_busy, result=self.result, is_outdated=True, is_unaware=self.is_unaware
+        )
 
 
 class Confirmations(Message):

@@ -60,8 +60,6 @@ async def serve_local_run(
         notices.refresh()
         notices.save()
         await store.refresh()
-        if os.getppid() == parent:  # after a kill, the next run needs the address
-            await notices.wait_for_last_polls()
 
     if sys.platform == "linux":
         # Accepted connections inherit this timeout, which ends connections to sites that stop

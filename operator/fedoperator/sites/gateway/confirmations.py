@@ -1,4 +1,4 @@
-"""Tracks which sites may still be working, and which have stored the final model.
+"""Tracks which sites may still be working, have heard of the end, or have stored the final model.
 
 An agent polls with the mark of the last listing that it has read, and stops everything that this
 listing lacks. So such a poll confirms that the work has been stopped, even by an agent that knows
@@ -19,6 +19,8 @@ class ConfirmationTracker:
 
     def __init__(self) -> None:
         self.sites: defaultdict[str, Confirmation] = defaultdict(Confirmation)
+        self.read_phases: dict[str, dict[str, str]] = {}
+        """For each site that has polled, the phases by uid in the last listing it confirmed."""
         self.wait_for_save: Callable[[], Awaitable[object]] | None = None
         """Awaited before a report on the model is answered, because an agent sends it only once."""
 
@@ -28,7 +30,10 @@ class ConfirmationTracker:
         """Note a poll with the mark `cursor`, for which `listing` is the current answer."""
         can_fetch = RESULTS_FEATURE in features.replace(",", " ").split()
         self.sites[site] = replace(self.sites[site], can_fetch=can_fetch)
+        self.read_phases.setdefault(site, {})
         if listing["mark"] == cursor:
+            notices = listing.get("trainings", {})
+            self.read_phases[site] = {uid: notice["phase"] for uid, notice in notices.items()}
             self.sites[site] = replace(self.sites[site], is_busy=_has_work(listing))
 
     def record_answer(self, site: str, listing: Mapping[str, Any]) -> None:

@@ -17,9 +17,6 @@ POLL_INTERVAL = 0.1
 SAVE_INTERVAL = 5.0
 """Seconds between two saves of the confirmations while the training runs."""
 
-LAST_POLL_GRACE = 2.0
-"""Seconds in which a site that was between two polls can still hear how the run has ended."""
-
 
 class LocalNotices:
     """Connects a gateway to the `notice_files` in the run's `folder`."""
@@ -48,17 +45,6 @@ class LocalNotices:
                 saved_at = time.monotonic()
             await asyncio.sleep(POLL_INTERVAL)
 
-    async def wait_for_last_polls(self) -> None:
-        """Delay the shutdown if a connected site may not know that the training has stopped.
-
-        The run does not wait for a site that has neither work nor a model to fetch.
-        """
-        if self._announcement is None or not self._announcement.is_idle:
-            return
-        sites, liveness = self._gateway.confirmations.sites, self._gateway.liveness
-        if any(liveness.is_connected(name) and not one.has_result for name, one in sites.items()):
-            await asyncio.sleep(LAST_POLL_GRACE)
-
     def refresh(self) -> None:
         """Post the announcement if it has changed."""
         stamp = read_stamp(self._folder.root / notice_files.ANNOUNCEMENT_FILE)
@@ -76,7 +62,10 @@ class LocalNotices:
         known, liveness = self._gateway.confirmations.sites, self._gateway.liveness
         sites = {
             site: replace(
-                known[site], is_due=site in self._due, is_away=liveness.is_connected(site) is False
+                known[site],
+                is_due=site in self._due,
+                is_away=liveness.is_connected(site) is False,
+                is_unaware=self._is_unaware(site),
             )
             for site in sorted(known.keys() | self._due)
         }
@@ -87,3 +76,14 @@ class LocalNotices:
             self._saved = current
         self._next_save.set()
         self._next_save = asyncio.Event()
+
+    def _is_unaware(self, site: str) -> bool:
+        """Whether the site's agent may still be waiting to hear that the training has stopped."""
+        training, tracker = self._announcement, self._gateway.confirmations
+        if training is None or not training.is_idle or site not in training.participants:
+            return False
+        if site in self._gateway.liveness.departures or tracker.sites[site].has_result:
+            return False
+        if site not in tracker.read_phases:  # it has not polled this gateway
+            return tracker.sites[site].is_unaware
+        return tracker.read_phases[site].get(training.uid) != training.phase
