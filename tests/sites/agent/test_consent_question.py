@@ -180,3 +180,17 @@ def test_a_key_holder_that_is_no_name_is_shown_as_text(consents: FileConsentStor
     offer = an_offer({"roster": ROSTER, "sealing": {"holders": ["\ud800\x1b" * 200]}})
     offer = Offer.from_document(offer.to_document())
     assert "ud800" in rows_of(question(consents, offer))["Updates"]
+
+
+@pytest.mark.parametrize("task", [{}, SEALED])
+def test_it_names_openings_only_with_a_roster(consents: FileConsentStore, task) -> None:
+    tasks = rows_of(question(consents, an_offer(task)))["Tasks"]
+    assert tasks.startswith("train; if asked, ")
+    assert "train alone" in tasks
+    assert ("masked sums" in tasks) == bool(task)
+
+
+@pytest.mark.parametrize(("args", "sent"), [([], "all tensors"), (["--lora"], "the adapter")])
+def test_it_says_whether_a_recipe_sends_only_its_adapter(consents, args, sent) -> None:
+    offer = an_offer(command=recipe.build_command("SFT"), args=args)
+    assert rows_of(question(consents, offer))["Sends"].startswith(f"updates of {sent}")

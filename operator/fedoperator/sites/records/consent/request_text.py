@@ -59,7 +59,7 @@ def list_rows(
         *recipe_text.describe_rows(consent, spec, on_cluster=on_cluster),
         *_describe_scripts(allow, context),
         *_describe_base_model(allow, spec.give),
-        ("Tasks", ", ".join(TASKS[role] for role in allow.roles)),
+        ("Tasks", _describe_tasks(allow)),
         ("Resources", describe_limits(allow.most)),
         ("Sends", _describe_outputs(allow, spec)),
         *(() if is_trial else [("", _describe_progress(allow, spec, context))]),
@@ -176,6 +176,16 @@ def _describe_base_model(allow: Permissions, give: SiteSettings) -> Iterator[Row
         yield label, "none yet; name your own copy with --base"
 
 
+def _describe_tasks(allow: Permissions) -> str:
+    """A consent covers all roles, so that the owner is asked once, but few trainings use them."""
+    roles = [role for role in allow.roles if role != "Open" or allow.roster is not None]
+    main = "Evaluate" if allow.only_evaluates else "Train"
+    parts = [TASKS[role] for role in roles if role == main]
+    if extras := [TASKS[role] for role in roles if role != main]:
+        parts.append(f"if asked, {', '.join(extras)}")
+    return "; ".join(parts) or "none"
+
+
 def describe_limits(most: TaskLimits) -> str:
     ranks = most.processes_per_node
     each = "" if ranks is None else f" with {ranks} process{'' if ranks == 1 else 'es'}"
@@ -187,7 +197,8 @@ def describe_limits(most: TaskLimits) -> str:
 
 
 def _describe_outputs(allow: Permissions, spec: ConsentSpec) -> str:
-    tensors = "all tensors"
+    command = RecipeCommand.parse(allow)
+    tensors = "the adapter" if command and command.has_flag("--lora") else "all tensors"
     if allow.tensors is not None and allow.tensors.include is not None:
         tensors = f"the tensors {quote_all(allow.tensors.include)}"
     if allow.tensors is not None and allow.tensors.exclude:
