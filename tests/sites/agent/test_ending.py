@@ -92,7 +92,7 @@ def test_a_job_outlasts_a_suspension_and_fails_without_its_model(agent: Agent) -
 
 @pytest.mark.processes
 @pytest.mark.parametrize("phase", ["Succeeded", pytest.param("Failed", marks=pytest.mark.release)])
-def test_a_job_leaves_no_token_cache_and_keeps_the_logs_of_a_failure(agent: Agent, phase) -> None:
+def test_a_job_leaves_no_token_cache_and_names_the_logs_that_stay(agent: Agent, phase) -> None:
     training, has_failed = agent.coordinator.root.name, phase == "Failed"
     (agent.out / "exchange" / training).mkdir(parents=True)
     home = agent.out / "scratch/north" / training / "north"
@@ -101,7 +101,7 @@ def test_a_job_leaves_no_token_cache_and_keeps_the_logs_of_a_failure(agent: Agen
         home / "answers/repeated-1.txt": True,
         home / "state/state.json": True,
         home / "midround/step": has_failed,
-        agent.out / "logs" / f"{agent.coordinator.uid}.train.log": has_failed,
+        agent.out / "logs" / f"{agent.coordinator.uid}.train.log": True,
     }
     for file in is_kept:
         file.parent.mkdir(parents=True)
@@ -109,6 +109,7 @@ def test_a_job_leaves_no_token_cache_and_keeps_the_logs_of_a_failure(agent: Agen
     agent.coordinator.announce("north", phase=phase)
     agent.start("--exit-when-done").wait(50)
     assert "exiting, because" in agent.said
+    assert f"logs stay in {agent.out / 'logs'}" in agent.said
     assert {file: file.exists() for file in is_kept} == is_kept
 
 

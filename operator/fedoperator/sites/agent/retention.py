@@ -3,7 +3,7 @@ finished may never respond again. Results, the audit log, ledgers and consents a
 
 import os
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 from fedoperator.protocol.offers import Offer
@@ -58,19 +58,20 @@ def sweep(folder: RunDir, runner: Runner, offers: Collection[Offer]) -> None:
     base_models.remove_abandoned(folder, offers)
 
 
-def sweep_at_exit(folder: RunDir) -> None:
+def sweep_at_exit(folder: RunDir, log: Callable[[str], None]) -> None:
     """Clean up once no training is under way, because no agent will be there to `sweep` in a day.
 
-    A training that has not succeeded keeps its logs and checkpoints, so that the owner can find the
-    cause and resume it.
+    The logs stay for the next agent's sweep, because the owner of a batch job has not read them
+    yet. A training that has not succeeded also keeps its checkpoints, so that it can resume.
     """
     entries = History(folder.root).entries
     succeeded = {uid[:8] for uid, entry in entries.items() if entry.phase == "Succeeded"}
     for training in nofollow.list_folder(folder.exchange, folder.exchange):
         if training.name[-8:] in succeeded:
-            storage.remove_logs_and_checkpoints(folder, training)
-        else:
-            storage.remove_token_caches(folder, training)
+            storage.remove_checkpoints(folder, training)
+        storage.remove_token_caches(folder, training)
+    if any(folder.logs.glob("*")):
+        log(f"the scripts' logs stay in {folder.logs}, and may quote your data")
 
 
 def select_last_failures(workloads: Mapping[str, WorkloadStatus]) -> set[str]:

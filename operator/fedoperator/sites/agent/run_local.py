@@ -170,7 +170,7 @@ def run(options: SiteOptions) -> int:
             if fault := agent.copies.poll(host.statuses()):
                 agent.log(f"{fault} at the next start")
             if not signals.received:
-                retention.sweep_at_exit(folder)
+                retention.sweep_at_exit(folder, agent.log)
                 agent.log(ending.describe())
                 return 0 if ending.has_succeeded else 1
             cause = signal.Signals(signals.received[0]).name

@@ -274,8 +274,12 @@ def remove_logs_and_checkpoints(folder: RunDir, training: Path) -> None:
     """
     for log in folder.logs.glob(f"{training.name[-8:]}*"):
         log.unlink()
-    _remove_from_scratch(folder, training, "midround")
+    remove_checkpoints(folder, training)
     remove_token_caches(folder, training)
+
+
+def remove_checkpoints(folder: RunDir, training: Path) -> None:
+    _remove_from_scratch(folder, training, "midround")
 
 
 def remove_token_caches(folder: RunDir, training: Path) -> None:
