@@ -26,7 +26,8 @@ limits of each field, is in `operator/fedoperator/protocol/`.
 
 Each request carries `Authorization: Bearer SITE.KEY`, the agent's version in `Fedtrain-Agent`,
 `{keys.AGENT_HEADER}`, `{notices.FEATURES_HEADER}` and `{listing.TOKENS_HEADER}`, by which a site
-notices that it was restored from a backup. Downloads accept `Range`, and an uploaded
+notices that it was restored from a backup. A key holder then adds `{listing.CLOSED_PREFIX}UID` for
+each training whose sums it no longer opens. Downloads accept `Range`, and an uploaded
 chunk has up to {chunks.MAX_CHUNK_BYTES >> 20} MiB and a `{chunks.CRC_HEADER}`. Only older agents
 and gateways need `PUT`.
 """

@@ -211,6 +211,10 @@ spec:
                     hasResult:
                       type: boolean
                       description: True once the site has stored the final model.
+                    isRestored:
+                      type: boolean
+                      description: True once the site opens no more sums of the training, because
+                        it has noticed that it was restored from a backup.
                     activity:
                       description: The site's unfinished tasks in this training, with the progress
                         of their transfers.

@@ -38,6 +38,7 @@ OF_IMMUTABLE_FIELDS = (
     "StrategyInvalid",
     "StrategyFailed",
     "BudgetRequired",
+    "KeyHolderRestored",
 )
 
 

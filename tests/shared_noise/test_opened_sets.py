@@ -6,16 +6,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from fedoperator.protocol.listing import OfferedTask
+from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import actions
+from fedoperator.sites.agent import actions, observe, opened_sets
+from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import Action, TaskState, next_step
-from fedoperator.sites.records import storage
+from fedoperator.sites.records import account, restores, storage
 from fedoperator.sites.records.audit import log
 from fedtrain import contract
 from fedtrain.contract import Exit, Receipt, Role
@@ -86,3 +87,41 @@ def test_a_second_set_stays_at_the_site_and_both_sides_learn_why(folder):
     step = next_step(TaskState(offered=OfferedTask(offer=second), workload=done, problem=problem))
     assert step.action is Action.WAIT
     assert (step.progress.reason, step.progress.exit) == ("SetChanged", Exit.CONTRACT)
+
+
+def notice_restore(root) -> None:
+    tokens = restores.Tokens(root)
+    tokens.renew()
+    assert tokens.compare("f" * 32) is restores.Loss.RESTORED
+
+
+def list_offers(*offers: Offer) -> Listing:
+    return Listing(cursor="", tasks={one.id: OfferedTask(offer=one) for one in offers})
+
+
+@pytest.mark.parametrize("known_by", ["listing", "consent", "nothing, after a crash"])
+def test_a_restored_site_opens_nothing_whatever_its_consent_says(folder, known_by):
+    offer, consents = publish_opening(folder, "a"), FileConsentStore(folder.root / "consents")
+    notice_restore(folder.root)
+    if known_by == "listing":
+        opened_sets.close_after_restore(folder.root, list_offers(offer), consents)
+    elif known_by == "consent":
+        consents.check(offer, NOW)
+        opened_sets.close_after_restore(folder.root, list_offers(), consents)
+    (folder.root / "restored").unlink()  # this lets --yes consent again
+    agent = upload(folder, offer)
+    agent.transfers.start.assert_not_called()
+    assert list(log.read_entries(folder.root))[-1]["reason"] == "KeyHolderRestored"
+
+    agent.tasks = list_offers(offer).tasks
+    agent.closed = opened_sets.close_after_restore(folder.root, list_offers(offer), consents)
+    step = next_step(observe.observe_task(agent, offer.id, None, ConsentDecision()))
+    assert (step.action, step.progress.reason) == (Action.WAIT, "KeyHolderRestored")
+
+
+def test_a_restore_closes_the_known_trainings_of_all_memberships_but_no_later_one():
+    first, second = (account.create_membership(name, "https://a.example") for name in "ab")
+    notice_restore(first)
+    assert restores.close_trainings(second, lambda: ["known"]) == {"known"}
+    assert restores.close_trainings(second, lambda: ["later"]) == {"known"}
+    assert not restores.is_closed(second, "later")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fedoperator.api.consent_settings import SiteSettings
-from fedoperator.api.site import SiteStatus, SiteTraining
+from fedoperator.api.site import SiteStatus
 from fedoperator.protocol.listing import Listing, OfferedTask
 from fedoperator.protocol.offers import Progress
 from fedoperator.runtime.run_directory import RunDir
@@ -14,7 +14,8 @@ from fedoperator.sites.gateway.site_records import SiteRecords
 from fedoperator.sites.records.consent import prompt, specs
 from fedoperator.sites.records.consent.blockers import Reason
 from fedtrain.contract import Role
-from tests.support.rounds.simulator import SimulatedCluster, a_training
+from tests.support.rounds.simulator import a_training
+from tests.support.rounds.site_reports import WithSites
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_page import NAME, site
 from tests.support.sites.privacy_limits import BUDGET, offer
@@ -26,19 +27,6 @@ pytestmark = pytest.mark.promise
 NAMES = ("north", "south", "east", "west", "coast")
 PRIVACY = {"budget": {"epsilon": 3, "delta": 1e-5}}
 REQUEST = offer(budget=BUDGET, model=None, round=1, attempt=0)
-
-
-class WithSites(SimulatedCluster):
-    sites: dict[str, SiteStatus]
-
-    def observed(self, children=None):
-        return replace(super().observed(children), sites=self.sites)
-
-    def report(self, name: str, consent: str = "Given", *, ready: bool = True) -> None:
-        record = SiteTraining(
-            name="digits", uid=self.training.uid, consents={name: consent}, ready={name: ready}
-        )
-        self.sites[name] = SiteStatus(state="Connected", reports_readiness=True, trainings=[record])
 
 
 def five_sites(hosted=(), minimum: int = 5, **changes) -> WithSites:

@@ -4,6 +4,7 @@ import io
 import re
 import shutil
 import signal
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from benchmarks.harness.coordinator import Coordinator, until
 from fedoperator.cli.main import main
 from fedoperator.protocol.offers import Offer
-from fedoperator.runtime.gateway import site_status_file
+from fedoperator.runtime.gateway import notice_files, site_status_file
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.gateway.folder_tokens import FolderTokens
@@ -176,7 +177,7 @@ def test_only_the_owner_confirms_and_only_the_training_that_they_answer(site):
     assert eager.check(offer(training="other"), NOW).lacks_consent
     page = OwnerPage(site.root)
     assert "restore from a backup" in page.read()
-    assert "Refuse it if you have been one of its key holders" in page.read()
+    assert "opens no more in the trainings that were under way" in page.read()
     page.press("allow")
     assert not eager.check(offer(), NOW).blockers
     assert eager.check(offer(training="other"), NOW).lacks_consent
@@ -310,5 +311,31 @@ def test_nothing_leaves_after_a_restore_in_the_same_or_the_next_training(
             if event is send_result:
                 study.allow("next.north")
                 assert over(agent, work).state == "Succeeded"
+        finally:
+            agent.close()
+
+
+@pytest.mark.processes
+def test_a_restored_key_holder_tells_the_gateway_without_a_task_or_an_answer(tmp_path, monkeypatch):
+    with fork_gateway(tmp_path / "out") as gateway:
+        agent = Agent(gateway, tmp_path / "site", program=(*HURRIED, "fedoperator.cli"))
+        folder = RunDir(gateway.out)
+
+        def is_restored() -> bool:
+            status = site_status_file.read(folder)["north"]
+            return any(training.is_restored for training in status.trainings)
+
+        try:
+            gateway.announce("north")
+            sealed = replace(notice_files.read_announcement(folder), key_holders=["north", "south"])
+            notice_files.write_announcement(folder, sealed)
+            refuse(study := Study(agent, monkeypatch))
+            until(study.read_token, 60)
+            assert not is_restored()
+            agent.stop()
+            study.restore()
+            agent.start()
+            until(is_restored, 60)
+            assert "invite --replace" in agent.said
         finally:
             agent.close()

@@ -62,6 +62,7 @@ _GROUPS = {
     ("QuorumMissed", "KeyHoldersAway"): Row(COORDINATOR, traits=Trait.LACKS_RESULTS),
     ("NotEnoughParticipants",): Row(COORDINATOR, "must add participants, or lower the quorum"),
     ("SetChanged", "TasksDiffer", "TooFewUpdates", "SetInvalid"): Row(COORDINATOR, _AS_STATED),
+    ("KeyHolderRestored",): Row(COORDINATOR, _AS_STATED, Trait.MAY_NEED_NEW_TRAINING),
     ("StrategyInvalid", "StrategyFailed"): Row(
         traits=Trait.OF_STRATEGY | Trait.MAY_NEED_NEW_TRAINING
     ),

@@ -162,6 +162,10 @@ class SiteTraining(StatusModel):
     has_result: bool | None = None
     """True once the site has stored the final model."""
 
+    is_restored: bool | None = None
+    """True once the site opens no more sums of the training, because it has noticed that it was
+    restored from a backup."""
+
     activity: ShortText = ""
     """The site's unfinished tasks in this training, with the progress of their transfers."""
 

@@ -38,7 +38,7 @@ from fedoperator.rounds.decide import decide
 from fedoperator.rounds.jobs import admission, job_retention, resident_pods
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import STARTUP_GRACE, Observed, Problem
-from fedoperator.rounds.privacy import readiness
+from fedoperator.rounds.privacy import readiness, restored_holders
 from fedoperator.rounds.status import activity, events, training_status
 from fedoperator.rounds.status.conditions import (
     get_blocking_reason,
@@ -352,16 +352,16 @@ class Reconciler:
     async def _read_sites(
         self, training: Training, cache: TrainingCache
     ) -> dict[str, SiteStatus] | None:
-        """The status of the namespace's sites, if the training waits for them.
+        """The status of the namespace's sites, if the training depends on it.
 
         A Role from before 0.5.0 may not list them. Its trainings must still run, so they only warn.
         """
-        if not readiness.needs_sites(training):
+        if not (readiness.needs_sites(training) or restored_holders.needs_sites(training)):
             return None
         try:
             sites = await self._cluster.list_objects(site_api.KIND, training.namespace)
         except errors.RequestRejected as error:
-            if not cache.warned_of_sites:
+            if readiness.needs_sites(training) and not cache.warned_of_sites:
                 cache.warned_of_sites = True
                 await self._committer.post_events(training, [readiness.build_warning(str(error))])
             return None

@@ -43,7 +43,7 @@ from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.jobs import resident_pods
 from fedoperator.rounds.plan import Plan
-from fedoperator.rounds.privacy import readiness
+from fedoperator.rounds.privacy import readiness, restored_holders
 from fedoperator.rounds.status import activity, outlook, stuck_tasks
 from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
 from fedoperator.runtime.executor import Executor
@@ -369,7 +369,7 @@ class Runner:
             pauses=self._pause_log.pauses,
             restarted_at=self._pause_log.started_at,
         )
-        if readiness.needs_sites(training):
+        if readiness.needs_sites(training) or restored_holders.needs_sites(training):
             observed = replace(observed, sites=site_status_file.read(self._run_dir))
         plan = decide(training, known, observed, now)
         latest = activity.list_latest(known, plan.rounds)

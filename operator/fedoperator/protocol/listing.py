@@ -25,6 +25,8 @@ TOKENS_HEADER = "Fedtrain-Tokens"
 """Header with a site's latest tokens, oldest first, by which it notices that it was restored."""
 FOLDER_PREFIX, NEW_FOLDER = "folder=", "new"
 """One more word in that header has the random id of the agent's folder, or says that it is new."""
+CLOSED_PREFIX = "closed="
+"""Further words have the uids of the trainings whose sums a restored key holder no longer opens."""
 
 _HEX_128 = "[0-9a-f]{32}"
 _Sizes = Mapping[str, Annotated[StrictInt, Field(ge=0)]]

@@ -49,6 +49,9 @@ DOWNLOAD_FAILING, UPLOAD_FAILING = "DownloadFailing", "UploadFailing"
 GLOBAL_MODEL_LOST = "GlobalModelLost"
 """Reason of a training whose global model nobody can read, and of the tasks that wait for it."""
 
+KEY_HOLDER_RESTORED = "KeyHolderRestored"
+"""Reason of an opening that a restored site refuses, and of a training that needs that site."""
+
 PULLING_IMAGE = "PullingImage"
 """Reason of a task whose node is downloading its image."""
 
@@ -171,7 +174,7 @@ class Observed:
         watching_since: when the operator or `fedtrain run` last started to watch the training.
         pauses: when `fedtrain run` was stopped, in order. A cluster has none.
         restarted_at: when `fedtrain run` last started, and with it the tasks on its machine.
-        sites: their status by name, while `readiness.needs_sites` and if it can be read.
+        sites: their status by name, if `readiness` or `restored_holders` needs and can read it.
     """
 
     workloads: tuple[WorkloadStatus, ...] = ()

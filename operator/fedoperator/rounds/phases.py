@@ -23,7 +23,13 @@ from fedoperator.rounds.participants import (
     selection,
 )
 from fedoperator.rounds.participants.quorum import QuorumState
-from fedoperator.rounds.privacy import abandonment, privacy_budget, readiness, secagg
+from fedoperator.rounds.privacy import (
+    abandonment,
+    privacy_budget,
+    readiness,
+    restored_holders,
+    secagg,
+)
 from fedoperator.rounds.scores import (
     baseline_alone,
     early_stopping,
@@ -102,6 +108,8 @@ def can_begin_next(context: Context, rounds: Rounds) -> bool:
         return False
     if current.spec.round == 0 and readiness.find_blocker(context):
         return False
+    if restored_holders.find_blocker(context, current.status):
+        return False
     if output_check.is_pending(current):
         return False
     previous = rounds.get(current.spec.round - 1)
@@ -154,6 +162,8 @@ def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
     spec = context.spec
     if privacy_budget.is_exhausted(spec, rnd):
         return privacy_budget.give_up_round(rnd.status)
+    if restored_holders.find_blocker(context, rnd.status):
+        return restored_holders.stop_training(rnd.status)
     status = deadline.enforce(context, rnd)
     state = quorum.check(status.participants, spec.quorum)
     stalled = deadline.list_stalled(context, rnd.replace(status=status))
@@ -174,6 +184,8 @@ def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
 
 def _advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
     status = deadline.enforce(context, rnd)
+    if restored_holders.find_blocker(context, status):
+        return status.replace(not_before=None)
     return secagg.advance_opening(context, rnd.replace(status=status))
 
 

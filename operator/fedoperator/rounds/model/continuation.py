@@ -11,7 +11,7 @@ from fedoperator.api.adapters import BaseModel
 from fedoperator.api.guarantee import Exposure, GuaranteeStatus
 from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds.observed import Problem
+from fedoperator.rounds.observed import KEY_HOLDER_RESTORED, Problem
 from fedoperator.verdicts import guarantee
 from fedoperator.verdicts.result import find_result
 from fedtrain import contract
@@ -35,7 +35,9 @@ def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
         remedy = "to start from its last model anyway, import it with model.claimName and path"
         message = f"{start} has failed ({status.reason}), so it has no final model; {remedy}"
         return Problem(reason="EarlierTrainingFailed", message=message)
-    if status.phase != "Succeeded" or status.global_model is None:
+    # A training that has lost its key holders stays blocked, and publishes no further model.
+    is_final = status.phase == "Succeeded" or status.reason == KEY_HOLDER_RESTORED
+    if not is_final or status.global_model is None:
         message = f"{start} has no final model yet, because it is {status.phase}; let it finish"
         return Problem(reason="EarlierTrainingUnfinished", message=message)
     if earlier.spec.is_rehearsal and not spec.is_rehearsal:
@@ -54,7 +56,7 @@ def pin(training: Training, earlier: Training, folder: str | None = None) -> Tra
     """Record the result of `earlier`, for which `find_problem` found none. `folder` is its
     --out folder, or None on a cluster."""
     spec, result = earlier.spec, find_result(earlier)
-    assert result is not None, "it has succeeded"
+    assert result is not None, "it has a model"
     pinned = EarlierTraining(
         name=earlier.name,
         uid=earlier.uid,

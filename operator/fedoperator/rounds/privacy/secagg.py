@@ -5,7 +5,7 @@ With two key holders, each knows one mask, so the round waits for both. With thr
 known to two of them, so one may be missing.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
@@ -152,6 +152,14 @@ def find_missing_holders(spec: TrainingSpec, status: RoundStatus) -> Problem | N
     return Problem(
         reason=KEY_HOLDERS_AWAY, message=f"{text}; the round needs {who}, and keeps asking"
     )
+
+
+def can_open_without(
+    spec: TrainingSpec, openings: Sequence[OpeningStatus], holders: Collection[str]
+) -> bool:
+    """Whether the other key holders know all the masks that have not been summed yet."""
+    unsummed = (seed for seed in spec.key_holders if not _is_covered(openings, seed, done=True))
+    return all(_mask_holders(spec, seed).difference(holders) for seed in unsummed)
 
 
 def required_holders(spec: TrainingSpec) -> int:

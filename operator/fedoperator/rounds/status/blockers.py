@@ -29,8 +29,8 @@ from fedoperator.rounds.observed import (
 from fedoperator.rounds.output import output_check
 from fedoperator.rounds.participants import absence, quorum
 from fedoperator.rounds.participants.quorum import QuorumState
-from fedoperator.rounds.privacy import abandonment, readiness, secagg
-from fedoperator.rounds.scores import evaluation
+from fedoperator.rounds.privacy import abandonment, readiness, restored_holders, secagg
+from fedoperator.rounds.scores import early_stopping, evaluation
 from fedoperator.rounds.status.status_fields import join_truncated
 from fedoperator.rounds.status.stuck_tasks import (
     describe_task,
@@ -63,6 +63,22 @@ def find_blocker(context: Context, rounds: Rounds) -> tuple[Problem, bool]:
             return problem, True
         delay = delay or problem
     return delay or Problem(reason="", message=""), False
+
+
+def _check_restores(context: Context, rounds: Rounds) -> Problem | None:
+    """A training that may end without a further sum does not need its key holders."""
+    training, number = context.training, max(rounds)
+    current = rounds[number]
+    if number == 0 and not current.status.is_over:
+        return None  # there is no model to continue from yet
+    if number < training.status.round:
+        return None  # the budget is spent, and only this round's evaluation remains
+    if current.status.is_over and early_stopping.is_last_round(training, current):
+        return None
+    may_stop = current.status.phase == "Published" and training.spec.stop is not None
+    if may_stop and evaluation.is_pending(training, number, current.status):
+        return None
+    return restored_holders.find_blocker(context, current.status)
 
 
 def _check_key_holders(context: Context, rounds: Rounds) -> Problem | None:
@@ -162,6 +178,7 @@ def _check_delays(context: Context, rounds: Rounds) -> _Delay | None:
 
 
 _CHECKS = (
+    _check_restores,
     _check_key_holders,
     _check_refusal,
     lost_model.find_blocker,

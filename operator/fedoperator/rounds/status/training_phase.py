@@ -13,7 +13,7 @@ from fedoperator.rounds.model import lost_model, model_fetch
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.participants import contributions, quorum
 from fedoperator.rounds.participants.quorum import QuorumState
-from fedoperator.rounds.privacy import abandonment, privacy_budget
+from fedoperator.rounds.privacy import abandonment, privacy_budget, restored_holders
 from fedoperator.rounds.scores import (
     baseline_alone,
     baselines,
@@ -138,7 +138,7 @@ def _find_fatal_problem(context: Context, status: RoundStatus) -> Problem | None
     for task in (status.fetch, status.init):
         if task is not None and task.state == "Failed":
             return Problem(reason=task.reason, message=stuck_tasks.describe_task(task))
-    if status.phase != "Training":
+    if status.phase != "Training" or restored_holders.find_blocker(context, status):
         return None
     broken = quorum.find_fatal_failure(status.participants, training.spec.participants)
     if broken is not None:

@@ -24,6 +24,7 @@ from fedoperator.sites.agent import (
     early_requests,
     live_progress,
     observe,
+    opened_sets,
     readiness,
     retention,
 )
@@ -257,6 +258,10 @@ def _compare_tokens(agent: Agent, listing: Listing) -> bool:
             agent.log(f"warning: nothing runs until you answer again. {RESTORE_WARNING}")
         elif loss is Loss.OTHER_FOLDER:
             agent.log(f"warning: {OTHER_FOLDER_WARNING}")
+        closed = opened_sets.close_after_restore(agent.folder.root, listing, agent.consents)
+        for uid in closed.keys() - agent.closed.keys():
+            agent.log(f"warning: {closed[uid]}: {opened_sets.RESTORED.message}")
+        agent.closed = closed
         agent.send_tokens()
     except OSError as error:
         if listing.token is None and listing.folder_token is None:

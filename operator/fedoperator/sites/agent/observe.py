@@ -30,6 +30,8 @@ def observe_task(
         transfer=transfer,
         setback=record.setback,
     )
+    if state.offer and state.offer.task.role is Role.OPEN and state.offer.task.uid in agent.closed:
+        return replace(state, is_closed=True)
     if (offer := state.offer) is None or decision.lacks_consent:
         return state
     if workload is not None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from fedoperator.api.consent_status import Blocker
 from fedoperator.common import escape
-from fedoperator.protocol.listing import OfferedTask
+from fedoperator.protocol.listing import CLOSED_PREFIX, OfferedTask
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.resources.task_result import SITE_DISK_FAILED
@@ -97,6 +97,7 @@ class Agent:
         trainings: The gateway's notices by training uid; None if it sends none, as older ones do.
         has_all_notices: Whether the last list had notices, and none of them was rejected.
         rosters: The unchecked rosters that the gateway has sent, by training uid.
+        closed: The names, by uid, of the listed trainings whose sums the site no longer opens.
         records: By offer id, like `tasks` and `early`.
         duplicate_error: The gateway's message that the site has another agent, if it does.
         resident: The uids of the trainings whose scripts may stay running between tasks.
@@ -125,6 +126,7 @@ class Agent:
     trainings: Mapping[str, TrainingNotice] | None = None
     has_all_notices: bool = False
     rosters: dict[str, str] = field(default_factory=dict)
+    closed: dict[str, str] = field(default_factory=dict)
     records: dict[str, TaskRecord] = field(default_factory=lambda: defaultdict(TaskRecord))
     duplicate_error: str = ""
     resident: frozenset[str] = frozenset()
@@ -177,7 +179,8 @@ class Agent:
 
     def send_tokens(self) -> None:
         """Have all later requests carry the latest tokens. Raises OSError."""
-        self.client.use_tokens([self.tokens.identify(), *self.tokens.list_latest()])
+        closed = [f"{CLOSED_PREFIX}{uid}" for uid in self.closed]
+        self.client.use_tokens([self.tokens.identify(), *closed, *self.tokens.list_latest()])
 
     def list_open_offers(self) -> list[Offer]:
         """The gateway also lists finished tasks, but their files are no longer needed."""

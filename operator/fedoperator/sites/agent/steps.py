@@ -27,7 +27,7 @@ from fedoperator.rounds.privacy import privacy_unit
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
 from fedoperator.sites.agent.ledger.charges import NOT_CHARGED
 from fedoperator.sites.agent.model_plan import ModelPlan, Stock, plan_model
-from fedoperator.sites.agent.opened_sets import SET_CHANGED
+from fedoperator.sites.agent.opened_sets import RESTORED, SET_CHANGED
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedoperator.sites.records.consent.blockers import lack_consent
 from fedoperator.sites.records.ledger.old_noise import PREDICTABLE_NOISE
@@ -50,10 +50,14 @@ _MESSAGES = {
     NOT_CHARGED: f"the attempt failed before its privacy budget was charged; {REDACTED_MESSAGE}",
     "Queued": "the site is running other tasks first",
     PREDICTABLE_NOISE: "the site refuses the noise of a fedtrain before 0.3.0; upgrade the image",
+    RESTORED.reason: RESTORED.message,
     ALREADY_SENT.reason: ALREADY_SENT.message,
     privacy_unit.UNSUPPORTED.reason: privacy_unit.UNSUPPORTED.message,
     UNIT_UNCONFIRMED: "the data owner must say again who counts as one person",
 }
+_CLOSED = Progress(
+    state="Failed", reason=RESTORED.reason, message=RESTORED.message, exit=int(Exit.CONTRACT)
+)
 _IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed", "NotSealed")
 """Why the agent withholds every update of an image, so that a retry would be in vain."""
 _OLD_IMAGE = "the site's fedtrain is too old for this task; upgrade the image or the package"
@@ -79,6 +83,7 @@ class TaskState:
         offered: The task as the gateway lists it, or None if it has been withdrawn.
         blockers: As in `ConsentDecision`.
         is_refused: Whether the owner has refused the whole training.
+        is_closed: Whether the task would open a sum of a training that a restore has closed.
         has_model: Whether the base and global models that the task needs are at the site.
         stock: What the site has toward them otherwise.
         has_lost_output: Whether the output of the task's first run is gone.
@@ -92,6 +97,7 @@ class TaskState:
     offered: OfferedTask | None
     blockers: Sequence[Blocker] = ()
     is_refused: bool = False
+    is_closed: bool = False
     has_model: bool = False
     stock: Stock = field(default_factory=Stock)
     has_lost_output: bool = False
@@ -131,6 +137,8 @@ def next_step(state: TaskState) -> NextStep:
     if (invalid := task.invalid) is not None:
         # This message quotes only the coordinator's own offer.
         return NextStep(Action.WAIT, Progress(reason=invalid.reason, message=invalid.message))
+    if state.is_closed:
+        return NextStep(Action.WAIT if workload is None else Action.END, _CLOSED)
     if state.lacks_consent:
         unanswered = Action.WAIT if state.is_refused else Action.ASK
         action = unanswered if workload is None else Action.END
@@ -238,7 +246,7 @@ def _failed_progress(
         code, reason, message = Exit.TRY_AGAIN, upload_problem.reason, _redact(upload_problem)
         if reason in _IMAGE_REASONS:
             code = Exit.DATA
-        elif reason == SET_CHANGED:  # as if the key holder itself had refused
+        elif reason in (SET_CHANGED, RESTORED.reason):  # as if the key holder itself had refused
             code = Exit.CONTRACT
     else:
         reason = reason_at_site(workload.problem.reason) if workload.problem else "Failed"

@@ -22,7 +22,7 @@ from fedoperator.api.site import SiteTraining
 from fedoperator.common import escape
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import ProposedRoster
-from fedoperator.protocol.listing import TOKENS_HEADER, Listing, OfferedTask
+from fedoperator.protocol.listing import CLOSED_PREFIX, TOKENS_HEADER, Listing, OfferedTask
 from fedoperator.protocol.notices import (
     FEATURES_HEADER,
     IDLE_PHASES,
@@ -194,7 +194,15 @@ class Gateway:
         self.records.record_tokens(site, tokens)
         if self.folder_tokens is not None:
             self.folder_tokens.record(site, tokens)
+        self._record_restore(site, tokens)
         return await handler(request, site)
+
+    def _record_restore(self, site: str, header: str) -> None:
+        """Note the trainings whose sums the site no longer opens."""
+        for word in header.split():
+            uid = word.removeprefix(CLOSED_PREFIX)
+            if uid != word and (name := self.notices.find_name(site, uid)):
+                self.records.record(site, SiteTraining(name=name, uid=uid, is_restored=True))
 
     def _authenticate(self, request: web.Request) -> str:
         """The site that sent the request. Raises RequestError."""

@@ -16,10 +16,10 @@ _CONSENT_BY_REASON: Mapping[str, ConsentState | None] = {
     "ConsentMissing": "Pending",
     "ConsentRefused": "Refused",
     "ConsentWithdrawn": "Withdrawn",
-    **dict.fromkeys(("AgentTooOld", "OfferInvalid", "BaseModelMissing")),
+    **dict.fromkeys(("AgentTooOld", "OfferInvalid", "BaseModelMissing", "KeyHolderRestored")),
 }
-"""An agent rejects an invalid offer before it looks at the consent, and gets as far as any other
-report only with consent."""
+"""An agent rejects an invalid offer, or an opening after a restore, whatever the consent says. It
+gets as far as any other report only with consent."""
 
 
 class SiteRecords:
@@ -90,6 +90,7 @@ def _update(old: SiteTraining | None, facts: SiteTraining) -> SiteTraining:
     return old.replace(
         consents=old.consents | facts.consents,
         ready=(old.ready or {}) | (facts.ready or {}) or None,
+        is_restored=facts.is_restored or old.is_restored,
         check=facts.check or old.check,
         has_result=old.has_result if facts.has_result is None else facts.has_result,
     )

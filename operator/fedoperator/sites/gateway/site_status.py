@@ -120,7 +120,11 @@ def is_urgent(old: SiteStatus, new: SiteStatus) -> bool:
     """Whether more has changed than what changes all the time."""
 
     def extract_facts(status: SiteStatus) -> SiteStatus:
-        reported = (one for one in status.trainings if one.consents or one.check or one.has_result)
+        reported = (
+            one
+            for one in status.trainings
+            if one.consents or one.check or one.has_result or one.is_restored
+        )
         trainings = sorted((one.replace(activity="") for one in reported), key=lambda one: one.name)
         return status.replace(work="", last_contact=None, token=None, trainings=trainings)
 

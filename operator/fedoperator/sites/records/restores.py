@@ -10,6 +10,7 @@ import contextlib
 import enum
 import hashlib
 import secrets
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from fedoperator.common.files import write_atomic
@@ -19,6 +20,9 @@ from fedoperator.sites.records.audit import decisions, log
 
 _TOKENS_FILE, _ID_FILE, _RESTORE_FILE = "tokens", "folder-id", "restored"
 _OTHER_FOLDER_FILE = "other-folder"
+_CLOSED_FILE = "closed-trainings"
+_CLOSING_FILE = "closing-trainings"
+"""Exists from a noticed restore until the folder's agent has closed the trainings that it knows."""
 _SENT_TOKENS = 16
 
 
@@ -63,6 +67,8 @@ class Tokens:
             loss = Loss.OTHER_FOLDER
         elif unknown:
             loss = Loss.RESTORED
+            for folder in account.list_sharing(self._root):
+                write_atomic(folder / _CLOSING_FILE, "", durable=True)
             write_atomic(self._root / _RESTORE_FILE, unknown[-1], durable=True)
             log.append(self._root, decisions.RESTORED, {})
         if loss is Loss.OTHER_FOLDER:
@@ -123,6 +129,29 @@ def read_last(root: Path) -> str | None:
         with contextlib.suppress(FileNotFoundError):
             noticed.append((folder / _RESTORE_FILE).read_bytes())
     return hashlib.sha256(b" ".join(noticed)).hexdigest()[:16] if noticed else None
+
+
+def close_trainings(root: Path, list_known: Callable[[], Iterable[str]]) -> set[str]:
+    """Close the known trainings once after each restore, and return the uids of all that were ever
+    closed. Raises OSError."""
+    closed = _read_closed(root)
+    if (root / _CLOSING_FILE).exists():
+        closed.update(list_known())
+        write_atomic(root / _CLOSED_FILE, "\n".join(sorted(closed)), durable=True)
+        (root / _CLOSING_FILE).unlink()
+    return closed
+
+
+def is_closed(root: Path, uid: str) -> bool:
+    """Whether the site may have forgotten sums that it opened in a training. Raises OSError."""
+    return (root / _CLOSING_FILE).exists() or uid in _read_closed(root)
+
+
+def _read_closed(root: Path) -> set[str]:
+    try:
+        return set((root / _CLOSED_FILE).read_text(errors="replace").split())
+    except FileNotFoundError:
+        return set()
 
 
 def follows_other_folder(root: Path) -> bool:

@@ -11,8 +11,9 @@ from fedoperator.sites.records.consent.coverage import Consent
 RESTORE_WARNING = (
     "Your site's records are older than what a gateway has heard from it, as after a restore from "
     "a backup. You may have withdrawn or refused this training since, and your privacy ledger may "
-    "lack what was spent since. Check both before you allow it. Refuse it if you have been one of "
-    "its key holders, because your site may have forgotten which sums it has opened."
+    "lack what was spent since. Check both before you allow it. A key holder may have forgotten "
+    "which sums it has opened, so it opens no more in the trainings that were under way. If an "
+    "agent before 0.8.0 noticed the restore, refuse those trainings yourself."
 )
 OTHER_FOLDER_WARNING = (
     "A site of this name has taken part at this coordinator before, and this folder has no record "
