@@ -39,7 +39,7 @@ from fedtrain.participant.session import TRUNCATED_NOTE, evaluated_task, evaluat
 from fedtrain.recipes.data import IGNORED, Split
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.sft.memorization import sample, shared_text, statistics
-from fedtrain.recipes.sft.memorization.passages import describe_passages, describe_result
+from fedtrain.recipes.sft.memorization.passages import Evidence, describe_passages, describe_result
 from fedtrain.recipes.sft.memorization.statistics import Comparison, Floats, RowScores
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training.batch_progress import report_batches
@@ -121,14 +121,14 @@ class MemorizationCheck:
             random = random[np.isin(random, known)]
         scores = self._score(split, base.chosen.list_training(random))
         test_scores = self._score(test_split, list(base.tests))
-        shared = shared_text.find_shared_runs(
-            [row.tokens for row in rows] for rows in test_scores.values()
-        )
+        test_tokens = [[row.tokens for row in rows] for rows in test_scores.values()]
+        shared = shared_text.find_shared_runs(test_tokens)
         training = _compare(base.training, scores, shared)
         tested = _compare(base.tests, test_scores, shared)
 
         drawn, tests = [training[index] for index in random.tolist()], list(tested.values())
-        limit = statistics.choose_limit([tested[index] for index in base.chosen.unseen.tolist()])
+        unseen = [tested[index] for index in base.chosen.unseen.tolist()]
+        limits = statistics.choose_limits(drawn, tests, unseen)
         gains = [one.gain for one in drawn], [one.gain for one in tests]
         if not all(map(math.isfinite, (*gains[0], *gains[1]))):
             self._records.warn("evaluation.memorization has no result, as a loss is not finite")
@@ -137,14 +137,15 @@ class MemorizationCheck:
         found = Memorization(
             records=len(training),
             trained=len(drawn) if is_known else 0,
-            repeated=sum(one.best > limit for one in training.values()),
+            repeated=sum(bool(limits.list_counted(one)) for one in training.values()),
             unfit=int(statistics.is_unfit(drawn, tests)),
             auc=auc,
             auc_low=low,
             auc_high=high,
         )
         left_out = len(base.training) - len(training)
-        ranks.on_rank_zero(lambda: self._tell_owner(task, found, training, limit, left_out))
+        evidence = Evidence(training, limits, shared_text.SharedStretches(test_tokens))
+        ranks.on_rank_zero(lambda: self._tell_owner(task, found, evidence, left_out))
         return found.to_metrics()
 
     def _is_checked(self, task: ParticipantTask) -> bool:
@@ -206,19 +207,13 @@ class MemorizationCheck:
         return list(zip(bits, torch.split(wrong.cpu(), lengths), strict=True))
 
     def _tell_owner(
-        self,
-        task: ParticipantTask,
-        found: Memorization,
-        records: dict[int, Comparison],
-        limit: float,
-        left_out: int,
+        self, task: ParticipantTask, found: Memorization, evidence: Evidence, left_out: int
     ) -> None:
         split = self._records.read_training()
         # The coordinator may read this task's log, so the total goes only into the owner's files.
         source = SampleSource(len(split.records))
         passages = describe_passages(
-            records,
-            limit,
+            evidence,
             split,
             self._runner.recipe.tokenizer,
             has_separate_answers=self._objective.has_separate_answers,

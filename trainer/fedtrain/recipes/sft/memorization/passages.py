@@ -5,6 +5,7 @@ import itertools
 import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -14,8 +15,13 @@ from fedtrain.recipes.data import Split
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.places import read_places
-from fedtrain.recipes.sft.memorization.shared_text import FEWEST_RECORDS, RUN_TOKENS, hash_runs
-from fedtrain.recipes.sft.memorization.statistics import Comparison, Passage
+from fedtrain.recipes.sft.memorization.shared_text import (
+    FEWEST_RECORDS,
+    RUN_TOKENS,
+    SharedStretches,
+    hash_runs,
+)
+from fedtrain.recipes.sft.memorization.statistics import Comparison, Limits, Passage
 
 _MOST_COUNTED, _MOST_UNCOUNTED, _MOST_SHARED = 500, 20, 10
 """Each kind of passage has places of its own, so that long ones leave room for short secrets."""
@@ -24,6 +30,16 @@ _EDGE_TOKENS = 5
 """The ends of shared text are quoted, because they may be a number's label and first digits."""
 
 Decode = Callable[[list[int]], str]
+Pieces = list[tuple[list[int], bool]]
+"""The consecutive pieces of a passage, and whether each is shared text that may be shortened."""
+
+
+class Evidence(NamedTuple):
+    """The sampled training records by their index, and what they are judged by."""
+
+    records: Mapping[int, Comparison]
+    limits: Limits
+    shared: SharedStretches
 
 
 def describe_result(found: Memorization, total: int, left_out: int) -> Iterator[str]:
@@ -39,42 +55,32 @@ def describe_result(found: Memorization, total: int, left_out: int) -> Iterator[
 
 
 def describe_passages(
-    records: Mapping[int, Comparison],
-    limit: float,
-    split: Split,
-    tokenizer: Tokenizer,
-    *,
-    has_separate_answers: bool,
+    evidence: Evidence, split: Split, tokenizer: Tokenizer, *, has_separate_answers: bool
 ) -> Iterator[str]:
-    """The rest of the owner's file. `records` are some of `split`, by their index."""
+    """The rest of the owner's file, about some records of `split`."""
     decode = functools.partial(tokenizer.decode, skip_special_tokens=True)
     column = "labels" if has_separate_answers else "input_ids"
-    worst = sorted(records, key=lambda index: (-records[index].best, index))
-    places = read_places(split.stems, set(worst))
+    rows = {
+        index: [row[column] for row in split_record(split.records[index])]
+        for index in evidence.records
+    }
+    places, limits = read_places(split.stems, set(rows)), evidence.limits
     shown: dict[str, list[dict[str, str]]] = {}  # by the text of the passage
-    room = {"counts": _MOST_COUNTED, "does not count": _MOST_UNCOUNTED}
-    shared: Counter[tuple[int, ...]] = Counter()
-    for index in worst:
-        rows = [row[column] for row in split_record(split.records[index])]
-        passages = records[index].passages
-        for passage in passages:
-            pieces = _split_passage(rows[passage.row], passage)
-            shared.update(tuple(piece) for piece, is_shared in pieces if is_shared)
-        counted = [one for one in passages if one.bits > limit]
-        verdict = "counts" if counted else "does not count"
-        for passage in counted or passages[:1]:
-            ids = rows[passage.row]
-            text = _quote_passage(ids, passage, decode)
-            if all(passage.is_shared) or not text.strip():
-                continue
+    listed: set[tuple[int, Passage]] = set()
+    for is_counted, ranked in _rank_passages(evidence):
+        most = len(shown) + (_MOST_COUNTED if is_counted else _MOST_UNCOUNTED)
+        for index, passage in ranked:
+            ids = rows[index][passage.row]
+            text = _quote_passage(ids, passage, evidence, decode)
             # One passage of many records must not push the others out.
-            if text not in shown:
-                if not room[verdict]:
-                    continue
-                room[verdict] -= 1
+            has_room = text in shown or len(shown) < most
+            if not text.strip() or not has_room or (index, passage) in listed:
+                continue
+            listed.add((index, passage))
             before = ids[max(0, passage.start - _TOKENS_BEFORE) : passage.start]
+            verdict = "counts" if is_counted else "does not count"
             fields = {
-                "record": f"{places[index]}: {passage.bits:.0f} bits, {verdict}",
+                "record": f"{places[index]}: {_format_bits(passage)}, {verdict}",
                 "after": " ".join(decode(before).split()),
                 "repeats": text,
             }
@@ -83,30 +89,65 @@ def describe_passages(
     if shown:
         yield from _wrap(
             "The worst passages follow. One counts if it surprises the base model by more than "
-            f"{limit:.0f} bits, which is well above any passage of a test record. Read the others "
-            "too, because a name or a short number has fewer bits."
+            f"{limits.bits:.0f} bits without the text that test records share, or by more than "
+            f"{limits.whole_bits:.0f} with it, which is above any passage of a test record. "
+            "Read the others too, because a name, a short number or a list of common terms often "
+            "has fewer bits."
         )
     for first, *others in shown.values():
         if others:
             first["also in"] = _list_places(others)
         yield from (*format_fields(first), "")
+    shared: Counter[tuple[int, ...]] = Counter()
+    for index, record in evidence.records.items():
+        for passage in record.passages:
+            pieces = _split_passage(rows[index][passage.row], passage, evidence.shared)
+            shared.update(tuple(piece) for piece, is_shared in pieces if is_shared)
     if shared:
         yield from _describe_shared(shared, decode)
 
 
-def _split_passage(ids: Sequence[int], passage: Passage) -> Iterator[tuple[list[int], bool]]:
-    """The pieces of a passage of the row `ids`, and whether each is at least one shared run."""
-    start = passage.start
-    for is_shared, marks in itertools.groupby(passage.is_shared):
-        length = len(list(marks))
-        yield list(ids[start : start + length]), is_shared and length >= RUN_TOKENS
-        start += length
+def _rank_passages(evidence: Evidence) -> Iterator[tuple[bool, list[tuple[int, Passage]]]]:
+    """Each kind of passage: whether it counts, and its records and passages, the worst first."""
+    counted, own, with_shared = [], [], []
+    for index, record in sorted(evidence.records.items()):
+        if passages := evidence.limits.list_counted(record):
+            counted += [(index, passage) for passage in passages]
+        elif record.passages:
+            if record.best:
+                own.append((index, record.passages[0]))
+            whole = max(record.passages, key=lambda passage: passage.whole_bits)
+            if any(whole.is_shared):
+                with_shared.append((index, whole))
+    yield True, sorted(counted, key=lambda one: (-one[1].bits, -one[1].whole_bits))
+    yield False, sorted(own, key=lambda one: -one[1].bits)
+    yield False, sorted(with_shared, key=lambda one: -one[1].whole_bits)
 
 
-def _quote_passage(ids: Sequence[int], passage: Passage, decode: Decode) -> str:
-    """The text of a passage, without the middle of any shared text."""
+def _format_bits(passage: Passage) -> str:
+    if any(passage.is_shared):
+        return f"{passage.bits:.0f} bits ({passage.whole_bits:.0f} with shared text)"
+    return f"{passage.bits:.0f} bits"
+
+
+def _split_passage(ids: Sequence[int], passage: Passage, shared: SharedStretches) -> Pieces:
+    start, pieces = passage.start, []
+    for is_marked, marks in itertools.groupby(passage.is_shared):
+        piece = list(ids[start : start + len(list(marks))])
+        pieces.append((piece, is_marked and len(piece) >= RUN_TOKENS and piece in shared))
+        start += len(piece)
+    return pieces
+
+
+def _quote_passage(ids: Sequence[int], passage: Passage, evidence: Evidence, decode: Decode) -> str:
+    """The text of a passage without the middle of any shared text, or "" if that is all it has."""
+    tokens, limits = list(ids[passage.start : passage.end]), evidence.limits
+    if passage.bits <= limits.bits and passage.whole_bits > limits.whole_bits:
+        return decode(tokens)  # It counts only with its shared text, so that is the evidence.
+    if all(passage.is_shared) and tokens in evidence.shared:
+        return ""
     parts: list[list[int]] = [[]]
-    for piece, is_shared in _split_passage(ids, passage):
+    for piece, is_shared in _split_passage(ids, passage, evidence.shared):
         if is_shared:
             parts[-1] += piece[:_EDGE_TOKENS]
             parts.append(piece[-_EDGE_TOKENS:])
@@ -119,7 +160,7 @@ def _describe_shared(pieces: Counter[tuple[int, ...]], decode: Decode) -> Iterat
     """Quote shared text once, because only the owner can tell a template from a copied note."""
     yield from _wrap(
         f"The model also repeats text that at least {FEWEST_RECORDS} test records share, such as "
-        "the following. It adds no bits, and is shortened with [...] in a passage. If it is about "
+        "the following. It seldom counts, and [...] stands for it in a passage. If it is about "
         "a person, the count is too low, so keep each person's records either in the training "
         "files or in the test files."
     )

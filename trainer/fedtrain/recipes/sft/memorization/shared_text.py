@@ -1,6 +1,6 @@
 """Finds text that test records share, such as a disclaimer, which a model is meant to repeat."""
 
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Sequence, Set
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -12,6 +12,26 @@ most dates and phone numbers, because many tokenizers have a token for each digi
 _HASH_BASE = 0x9E3779B97F4A7C15
 
 Tokens = NDArray[np.integer]
+
+
+class SharedStretches:
+    """The stretches of tokens that enough test records contain whole.
+
+    Runs from different records can overlap to form a text that none of them has.
+    """
+
+    def __init__(self, tests: Iterable[Iterable[Tokens]]) -> None:
+        self._records = ["|".join(_spell(row.tolist()) for row in rows) for rows in tests]
+        self._known: dict[str, bool] = {}
+
+    def __contains__(self, tokens: Sequence[int]) -> bool:
+        if (text := _spell(tokens)) not in self._known:
+            self._known[text] = sum(text in record for record in self._records) >= FEWEST_RECORDS
+        return self._known[text]
+
+
+def _spell(tokens: Sequence[int]) -> str:
+    return f" {' '.join(map(str, tokens))} "
 
 
 def find_shared_runs(tests: Iterable[Iterable[Tokens]]) -> set[int]:

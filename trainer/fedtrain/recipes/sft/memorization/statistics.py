@@ -1,5 +1,6 @@
 """Finds the passages that a model repeats, and how well its losses tell two sets of records."""
 
+import math
 from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -10,8 +11,10 @@ from numpy.typing import NDArray
 from fedtrain.recipes.sft.memorization.shared_text import Tokens, mark_shared
 
 FEWEST_BITS, MARGIN_BITS = 60.0, 50.0
-"""A passage counts if it surprises the base model by more than the first, and by the second more
+"""A passage must surprise the base model by more than the first, and usually by the second more
 than any test record's passage does. docs/benchmarks/privacy.md says how often that errs."""
+NARROW_MARGIN_BITS, CHANCE = 20.0, 0.01
+"""The margin with shared text, if so many records exceed it that luck has at most this chance."""
 _Z_95, _Z_99 = 1.96, 2.576
 
 Floats = NDArray[np.floating]
@@ -29,7 +32,7 @@ class RowScores(NamedTuple):
 class Passage(NamedTuple):
     """The tokens from `start` to `end` of a row, which surprise the base model by `bits`.
 
-    Tokens of shared text add no bits, and `is_shared` says which they are.
+    Tokens of shared text add only to `whole_bits`, and `is_shared` says which they are.
     """
 
     bits: float
@@ -37,6 +40,7 @@ class Passage(NamedTuple):
     start: int
     end: int
     is_shared: tuple[bool, ...]
+    whole_bits: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +59,28 @@ class Comparison:
     @property
     def best(self) -> float:
         return self.passages[0].bits if self.passages else 0.0
+
+    @property
+    def best_whole(self) -> float:
+        return max((passage.whole_bits for passage in self.passages), default=0.0)
+
+
+class Limits(NamedTuple):
+    """The bits that a passage must exceed, either without its shared text or with it.
+
+    A template would raise the second above a short secret. But the first misses a list of common
+    diagnoses, all of whose parts are shared.
+    """
+
+    bits: float
+    whole_bits: float
+
+    def list_counted(self, record: Comparison) -> list[Passage]:
+        return [
+            one
+            for one in record.passages
+            if one.bits > self.bits or one.whole_bits > self.whole_bits
+        ]
 
 
 def compare(base_bits: Floats, rows: Sequence[RowScores], shared: Set[int]) -> Comparison:
@@ -81,12 +107,52 @@ def _list_passages(
     for own in np.split(right, breaks):
         if len(own):
             start, marks = int(row.positions[own[0]]), tuple(is_shared[own].tolist())
-            yield Passage(float(bits[own].sum()), number, start, start + len(own), marks)
+            whole = float(base_bits[own].sum())
+            yield Passage(float(bits[own].sum()), number, start, start + len(own), marks, whole)
 
 
-def choose_limit(tests: Sequence[Comparison]) -> float:
-    """The bits that a passage must exceed. Without a margin, chance would often do that."""
-    return max(FEWEST_BITS, max(test.best for test in tests) + MARGIN_BITS)
+def choose_limits(
+    drawn: Sequence[Comparison], tests: Sequence[Comparison], unseen: Sequence[Comparison]
+) -> Limits:
+    """Without a margin, chance would often exceed the test records' best passages.
+
+    Args:
+        drawn: The random part of the training sample.
+        unseen: The `tests` whose answers no training record has. The limit with shared text needs
+            the others too, or a standard answer would count.
+    """
+    return Limits(_choose_own_limit(drawn, unseen), _choose_whole_limit(drawn, tests))
+
+
+def _choose_own_limit(drawn: Sequence[Comparison], tests: Sequence[Comparison]) -> float:
+    """In a list, each lucky guess adds a whole term, so a few records need a margin of two."""
+    best = max(test.best for test in tests)
+    limit = max(FEWEST_BITS, best + MARGIN_BITS)
+    if _is_beyond_luck([one.best > limit for one in drawn], len(tests)):
+        return limit
+    term = float(np.median([_find_second_best(test) for test in tests]))
+    return max(limit, best + 2 * min(best, term))
+
+
+def _choose_whole_limit(drawn: Sequence[Comparison], tests: Sequence[Comparison]) -> float:
+    """Luck can give most of a list of common terms, so a few records need twice the best bits."""
+    best = max(test.best_whole for test in tests)
+    limit = max(FEWEST_BITS, best + NARROW_MARGIN_BITS)
+    if _is_beyond_luck([one.best_whole > limit for one in drawn], len(tests)):
+        return limit
+    return max(limit, best + MARGIN_BITS, 2 * best)
+
+
+def _find_second_best(record: Comparison) -> float:
+    """These bits are a term's in a list, but few in free text, even if that has a disclaimer."""
+    bits = sorted(passage.whole_bits for passage in record.passages)
+    return bits[-2] if len(bits) > 1 else 0.0
+
+
+def _is_beyond_luck(exceeds: Sequence[bool], tests: int) -> bool:
+    """Whether so many training records would seldom beat all test records, if both were alike."""
+    drawn, above = len(exceeds), sum(exceeds)
+    return math.comb(drawn, above) / math.comb(drawn + tests, above) <= CHANCE
 
 
 def compute_auc(

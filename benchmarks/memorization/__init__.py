@@ -1,0 +1,1 @@
+"""Whether evaluation.memorization counts what a model recites, and how often it is wrong."""
