@@ -12501,6 +12501,20 @@ spec:
                   exchangeSize:
                     type: integer
                     description: Size of the exchange volume in bytes.
+                  olderTrainers:
+                    items:
+                      maxLength: 253
+                      title: text
+                      type: string
+                    type: array
+                    description: The participants whose recipe is older than the training's rules
+                      for reading records, or older than version 0.8.0, which is the first to state
+                      its rules.
+                    x-kubernetes-list-type: atomic
+                  lowestReading:
+                    type: integer
+                    description: With `olderTrainers`, the oldest rules known to give the same tokens
+                      and base weights.
                 type: object
               evaluatingSince:
                 format: date-time

@@ -104,6 +104,22 @@ def test_the_status_names_a_participant_without_any_image():
     assert "north" not in line
 
 
+@pytest.mark.parametrize("has_recipe", [True, False])
+def test_each_older_trainer_of_a_recipe_causes_one_event(has_recipe):
+    recipe = {"name": "SFT", "data": {"files": ["train.jsonl"]}}
+    spec = {"recipe": recipe, "model": {"base": {"claimName": "base"}}, "trainer": {"image": "sft"}}
+    cluster = a_cluster(3, rounds=4, **(spec if has_recipe else {})).in_round(1)
+    for mask in "664":
+        (aggregation,) = cluster.succeed_all(Role.TRAIN).active_tasks()
+        cluster.succeed(aggregation, upToDate=mask, lowestReading=4)
+        cluster.settle()
+    texts = [event.message for event in cluster.events if event.reason == "OlderTrainer"]
+    named = ["round 1: east", "round 3: east and north"] if has_recipe else []
+    assert [text.partition(" trained")[0] for text in texts] == named
+    lines = describe.summarize(cluster.training, list(cluster.rounds.values()), "", "", False)
+    assert sum("east and north" in line and "0.6.0" in line for line in lines) == has_recipe
+
+
 @pytest.mark.parametrize("warning", ["ReferenceDiffers", "a patient's name", ["ReferenceDiffers"]])
 def test_only_the_fixed_reason_of_a_wrong_reference_is_passed_on(warning):
     cluster = a_cluster().in_round(1)

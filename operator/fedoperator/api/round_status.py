@@ -95,6 +95,13 @@ class AggregationStats(StatusModel):
     exchange_size: int | None = None
     """Size of the exchange volume in bytes."""
 
+    older_trainers: list[ShortText] | None = None
+    """The participants whose recipe is older than the training's rules for reading records, or
+    older than version 0.8.0, which is the first to state its rules."""
+
+    lowest_reading: int | None = None
+    """With `olderTrainers`, the oldest rules known to give the same tokens and base weights."""
+
 
 class Abandonment(StatusModel):
     """Why a round with secure aggregation ended without a global model."""

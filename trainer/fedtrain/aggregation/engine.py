@@ -9,7 +9,7 @@ import os
 from contextlib import ExitStack
 from pathlib import Path
 
-from fedtrain.aggregation import unmasking
+from fedtrain.aggregation import readings, unmasking
 from fedtrain.aggregation.round import AggregationRound
 from fedtrain.aggregation.sharding.peers import AlreadyPublished, Peers, SingleShard
 from fedtrain.aggregation.storage import prune
@@ -20,12 +20,14 @@ from fedtrain.contract import (
     BUDGET_KEYS,
     MANIFEST_FILE,
     REHEARSAL_KEY,
+    SCHEMA_FILE,
     SHARED_NOISE_KEY,
     AggregateTask,
     Message,
 )
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import read_receipt
+from fedtrain.files.tensorfile import read_text
 
 
 def aggregate(task: AggregateTask, root: Path, threads: int, peers: Peers | None = None) -> Message:
@@ -94,6 +96,9 @@ def _build_message(
     }
     if task.sealing is not None:  # the operator estimates the rounding error from the model's size
         measured["elements"] = manifest.counters["elements"]
+    if manifest.accepted:
+        schema_text = read_text(root / task.output / SCHEMA_FILE)
+        measured |= readings.report_readings(task, manifest, schema_text)
     count = f"{len(manifest.accepted)} of {len(task.candidates)}"
     message = f"published {task.output} from {count} updates"
     return Message(message=message, result=verdicts.summarize(task, manifest, measured))

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from fedtrain.aggregation import readings
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.validate.acceptance import Candidates, list_accepted, list_rejected
 from fedtrain.contract import (
@@ -72,6 +73,7 @@ def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) 
             "elements": sum(info.count for info in base.schema.layout()),
             "samples": sum(entry.samples for entry in entries),
             "tensors": len(base.schema.tensors),
+            **_record_readings(result.candidates),
         },
         last_accepted=last,
         files=base.manifest.files,
@@ -80,6 +82,14 @@ def build_manifest(task: AggregateTask, base: GlobalModel, result: RoundResult) 
         roster=task.roster,
         previous=None if task.roster is None else digest_bytes(base.manifest_text.encode()),
     )
+
+
+def _record_readings(candidates: Candidates) -> dict[str, int]:
+    return {
+        readings.name_counter(candidates.participant(claim)): claim.reading
+        for claim in candidates.accepted
+        if claim.reading is not None
+    }
 
 
 def _round_measurements(result: RoundResult) -> dict[str, float]:

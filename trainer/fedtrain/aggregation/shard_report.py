@@ -43,6 +43,7 @@ class Claim:
         epsilon: The privacy budget that the participant's patients have spent, if there is one.
         signed: The fields of a signed receipt that the manifest keeps.
         boxes: The seeds of a sealed update's masks, encrypted for each key holder.
+        reading: The trainer's `READING`, if the update's header states it.
     """
 
     candidate: int
@@ -53,6 +54,7 @@ class Claim:
     epsilon: float | None = None
     signed: Mapping[str, Any] = field(default_factory=dict)
     boxes: Mapping[str, str] = field(default_factory=dict)
+    reading: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

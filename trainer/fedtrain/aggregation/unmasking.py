@@ -15,6 +15,7 @@ from pathlib import Path
 
 import numpy as np
 
+from fedtrain.aggregation import readings
 from fedtrain.aggregation.manifest_builder import RoundResult
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.stream import ReducePass
@@ -31,6 +32,7 @@ from fedtrain.aggregation.validate.verdicts import Verdicts, VerdictsError
 from fedtrain.aggregation.work_units import Unit, plan_encoding
 from fedtrain.common.job_log import Stopwatch, log
 from fedtrain.contract import (
+    MANIFEST_FILE,
     OPENING_LABEL,
     SET_FILE,
     SUM_FILE,
@@ -38,6 +40,7 @@ from fedtrain.contract import (
 )
 from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files.layout import Array
+from fedtrain.files.manifest import Manifest
 from fedtrain.files.schema import Schema, describe_tensors
 from fedtrain.files.tensorfile import TensorFile, bytes_of, open_regular, read_text
 from fedtrain.identity.statements import seeds_digest
@@ -110,7 +113,7 @@ class UnmaskingPass(ReducePass):
 class Sources:
     """The masked sum followed by the opening of each of `holders`, with their expected digests.
 
-    size: the size of the sum's file in bytes, which is also that of each update.
+    size: the size of the sum's file in bytes, and of each update apart from its metadata.
     """
 
     schema: Schema
@@ -132,7 +135,24 @@ def publish_next_model(task: AggregateTask, root: Path, threads: int) -> str:
         aggregation = AggregationRound(task, root, threads, SingleShard(task, root), opened)
         found, sources = _open_sources(aggregation)
         with aggregation.peers.publication() as output:
-            return aggregation.publish(apply(aggregation, found, sources, output.path), output)
+            result = apply(aggregation, found, sources, output.path)
+            candidates = _add_readings(aggregation, result.candidates)
+            return aggregation.publish(dataclasses.replace(result, candidates=candidates), output)
+
+
+def _add_readings(aggregation: AggregationRound, members: Candidates) -> Candidates:
+    """Only the task that summed the updates has seen their headers, so ask its manifest."""
+    assert aggregation.task.sealing is not None, "asked only for sealed updates"
+    folder = aggregation.task.sealing["gathered"]
+    try:
+        summed = Manifest.from_json(read_text(aggregation.root / folder / MANIFEST_FILE))
+    except ValueError as error:
+        raise TryAgain("SetUnreadable", f"{folder}: {error}") from error
+    claims = {}
+    for number, claim in members.claims.items():
+        reading = summed.counters.get(readings.name_counter(members.participant(claim)))
+        claims[number] = dataclasses.replace(claim, reading=reading)
+    return dataclasses.replace(members, claims=claims)
 
 
 def _apply_mean(

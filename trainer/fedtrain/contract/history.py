@@ -38,8 +38,16 @@ WITHOUT_NOISE_KEY = "withoutNoise"
 
 READING = 5
 """The version of the rules by which recipes read, order, batch and answer records and compute a
-step, which an initial model states. Version 0.6.0 wrote 4, 0.5.0 wrote 3, 0.4.0 wrote 2, and
-earlier ones none, which counts as 1."""
+step, which an initial model states."""
+READING_VERSIONS = {2: "0.4.0", 3: "0.5.0", 4: "0.6.0", 5: "0.7.0"}
+"""The first version with each reading. Earlier ones state none, which counts as 1."""
+READING_KEY = "reading"
+"""The name of the reading in an initial model's history, and in the header of a recipe's update."""
+LOWEST_READING_KEY = "lowestReading"
+"""The name of `find_lowest_reading` in that history, and in the result of an aggregation."""
+UP_TO_DATE_KEY = "upToDate"
+"""In the result of an aggregation, a hexadecimal number whose bit n says that candidate n has
+stated at least the training's reading. It is absent if all accepted candidates have."""
 
 _SCHEMA_KEY = "history_v1"
 _BUDGET = re.compile(r"at most epsilon ([-+.e\d]+) for each person, with delta ([-+.e\d]+)")
@@ -101,10 +109,18 @@ def explain_overlap(*, shares_noise: bool) -> str:
     return f"{start} their epsilon is at most the sum of the epsilons at each."
 
 
-def add_history(schema_text: str, name: str, uid: str, earlier: Iterable[TrainingRecord]) -> str:
+def add_history(
+    schema_text: str,
+    name: str,
+    uid: str,
+    earlier: Iterable[TrainingRecord],
+    lowest_reading: int | None = None,
+) -> str:
     """The schema.json of the initial model of a training, with the earlier trainings."""
     trainings = [dataclasses.asdict(one) for one in earlier]
-    entry = {"name": name, "uid": uid, "trainings": trainings, "reading": READING}
+    entry = {"name": name, "uid": uid, "trainings": trainings, READING_KEY: READING}
+    if lowest_reading is not None:
+        entry[LOWEST_READING_KEY] = lowest_reading
     return json.dumps({**json.loads(schema_text), _SCHEMA_KEY: entry}, indent=1) + "\n"
 
 
@@ -114,11 +130,23 @@ def find_reading(schema_text: str) -> int:
     A training keeps those rules, or later rounds would be tested otherwise than its baselines.
     Raises ValueError if the text is not JSON.
     """
+    return _find_number(schema_text, READING_KEY) or 1
+
+
+def find_lowest_reading(schema_text: str) -> int | None:
+    """The lowest `READING` that gives this training the same tokens and base weights.
+
+    Only a recipe knows it, so an imported or copied initial model has none. Raises ValueError.
+    """
+    return _find_number(schema_text, LOWEST_READING_KEY)
+
+
+def _find_number(schema_text: str, key: str) -> int | None:
     try:
-        stated = json.loads(schema_text)[_SCHEMA_KEY]["reading"]
+        stated = json.loads(schema_text)[_SCHEMA_KEY][key]
     except (KeyError, TypeError):
-        return 1
-    return stated if type(stated) is int else 1
+        return None
+    return stated if type(stated) is int and 0 < stated < 2**31 else None
 
 
 def read_global_history(manifest: Mapping[str, Any], schema_text: str) -> list[TrainingRecord]:

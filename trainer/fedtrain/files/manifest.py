@@ -68,7 +68,8 @@ class Manifest:
         n: The aggregation's number within the round.
         base: Digest of the previous global model, or None for an initial model.
         size: Total size of the model's files in bytes.
-        counters: Samples and bytes of the accepted updates; tensors and elements of the model.
+        counters: Samples and bytes of the accepted updates; tensors and elements of the model;
+            and the `READING` of each update that states one.
         last_accepted: The (round, attempt) of each participant's latest accepted update.
         files: The sha256 of each text file next to the model.
         base_model: Digest of an adapter's frozen base model.

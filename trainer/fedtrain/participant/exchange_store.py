@@ -27,6 +27,8 @@ from fedtrain.contract import (
     METRICS_LIMIT,
     MODEL_FILE,
     PERSONALIZATION_LABEL,
+    READING,
+    READING_KEY,
     RECEIPT_FILE,
     SCHEMA_FILE,
     UPDATE_FILE,
@@ -64,6 +66,7 @@ from fedtrain.log import log
 from fedtrain.models.adapters import check_frozen, has_base_layers
 from fedtrain.models.name_prefixes import match_names
 from fedtrain.models.weights import TILE, Weights, align_tiles
+from fedtrain.participant import recipe_reading
 from fedtrain.participant.global_model import GlobalModel, check_schema, model_errors
 from fedtrain.sealing import fixed_point
 
@@ -113,12 +116,13 @@ class Store:
     """Reads and writes the exchange volume for one task. root: the training's folder.
 
     ranks: the ranks that load and publish a sharded model together, or a `SingleRank` for other
-    models.
+    models. lowest_reading: that of the recipe, or None for a script.
     """
 
     root: Path
     task: ParticipantTask
     ranks: Ranks = field(default_factory=SingleRank)
+    lowest_reading: int | None = field(default_factory=recipe_reading.lowest.get)
 
     @property
     def output(self) -> Path:
@@ -178,7 +182,9 @@ class Store:
             )
         base = os.environ.get(BASE_ENV) if self.ranks.rank == 0 else None
         earlier = model_history.find_history(Path(base)) if base else []
-        text = add_history(schema.to_json(), self.task.training, self.task.uid, earlier)
+        text = add_history(
+            schema.to_json(), self.task.training, self.task.uid, earlier, self.lowest_reading
+        )
         if fingerprint is not None:
             text = add_to_schema(text, fingerprint)
         with _exchange_errors(), SharedPublication(self.ranks, self.output, MANIFEST_FILE) as new:
@@ -284,7 +290,12 @@ class Store:
             path, algorithm = new.path / UPDATE_FILE, algorithm_of(self._model.digest)
             lasting = page_cache.updates_are_flushed()
             with SharedWriter(
-                self.ranks, path, layout, algorithm=algorithm, lasting=lasting
+                self.ranks,
+                path,
+                layout,
+                self._update_metadata,
+                algorithm=algorithm,
+                lasting=lasting,
             ) as file:
                 for spec in base.schema.tensors:
                     if spec.kind == "frozen":
@@ -350,7 +361,12 @@ class Store:
             path, algorithm = new.path / UPDATE_FILE, algorithm_of(self._model.digest)
             layout, lasting = seal.schema.layout(), page_cache.updates_are_flushed()
             with SharedWriter(
-                self.ranks, path, layout, algorithm=algorithm, lasting=lasting
+                self.ranks,
+                path,
+                layout,
+                self._update_metadata,
+                algorithm=algorithm,
+                lasting=lasting,
             ) as file:
                 for name, start, tile in seal.mask_tiles():
                     file.write(name, start, tile)
@@ -440,6 +456,11 @@ class Store:
             metrics=submission.metrics,
             epsilon=submission.epsilon,
         )
+
+    @property
+    def _update_metadata(self) -> dict[str, str]:
+        """Released agents and gateways pass on a header, but refuse a new field in a receipt."""
+        return {} if self.lowest_reading is None else {READING_KEY: str(READING)}
 
     @property
     def _model(self) -> ModelRef:

@@ -204,6 +204,21 @@ def parse_sealed_stats(
     return parse_stats(result).replace(mean_norm=mean, norm_bound=bound, rounding_error=error)
 
 
+def add_older_trainers(
+    measured: AggregationStats, candidates: Sequence[Candidate], result: Mapping[str, Any]
+) -> AggregationStats:
+    """Add the accepted candidates that have not stated at least the training's reading."""
+    mask = result.get(contract.UP_TO_DATE_KEY)
+    if not isinstance(mask, str) or not re.fullmatch("[0-9a-f]+", mask):
+        return measured
+    bits, rejected = int(mask, 16), parse_rejections(candidates, result)
+    older = [one.name for at, one in enumerate(candidates) if not bits & (1 << at)]
+    return measured.replace(
+        older_trainers=[name for name in older if name not in rejected],
+        lowest_reading=parse_count(result.get(contract.LOWEST_READING_KEY)),
+    )
+
+
 def _parse_range(result: Mapping[str, Any], name: str) -> Range | None:
     spread = result.get("spread")
     values = spread.get(name) if isinstance(spread, Mapping) else None

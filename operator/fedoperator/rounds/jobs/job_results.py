@@ -173,6 +173,8 @@ def _apply_aggregation(context: Context, number: int, status: RoundStatus) -> Ro
     spec, measured = context.spec, result_parsing.parse_stats(result)
     if spec.key_holders and not spec.shares_noise:
         measured = result_parsing.parse_sealed_stats(spec, result, len(status.candidates))
+    if spec.recipe is not None:  # A script reads its records by its own rules.
+        measured = result_parsing.add_older_trainers(measured, status.candidates, result)
     return status.replace(
         phase="Published",
         published_at=context.now,

@@ -213,12 +213,8 @@ def _round_events(
         text = f"round {number} published {after.global_model.digest}"
         text += f" from {pluralize(accepted, 'update')}" if number > 0 else ", the initial model"
         yield Event(reason="RoundPublished", message=text)
-        repeated = round_warnings.NORM_BOUND_REASONS.intersection(
-            dict(round_warnings.detect(previous))
-        )
-        for reason, message in round_warnings.detect(after):
-            if reason not in repeated:
-                yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
+        for reason, message in round_warnings.detect_new(after, previous):
+            yield Event(reason=reason, message=f"round {number}: {message}", warning=True)
     if after.metrics and not before.metrics:
         shown = totals.Totals.from_round(after).format(", ", "=")
         if number or spec.only_evaluates:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import AggregationStats, RoundStatus
 from fedoperator.common.formatting import join_first
-from fedtrain.contract import NO_IMAGES, REFERENCE_DIFFERS
+from fedtrain.contract import NO_IMAGES, READING_VERSIONS, REFERENCE_DIFFERS
 
 _MAX_NAMES = 5  # maximum number of participants that a warning names
 
@@ -18,6 +18,8 @@ _WRONG_REFERENCE = (
     "training, and use the result as spec.model.base instead of spec.model.from"
 )
 
+_OLDER_TRAINER = "OlderTrainer"
+
 _TIGHT = 0.5
 """Share of normBound from which the norm of a sealed mean suggests clipped updates. The mean of n
 clipped updates has the norm normBound if they are parallel, and 1/√n of it if orthogonal."""
@@ -25,7 +27,7 @@ clipped updates has the norm normBound if they are parallel, and 1/√n of it if
 _COARSE = 0.01
 """Share of a sealed mean's norm from which its rounding error is worth a warning."""
 
-NORM_BOUND_REASONS = frozenset({"NormBoundTight", "NormBoundWide"})
+_NORM_BOUND_REASONS = frozenset({"NormBoundTight", "NormBoundWide"})
 """Reasons of the warnings that tend to hold for many rounds, as normBound cannot be edited."""
 
 
@@ -42,6 +44,8 @@ def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
     if without_images := [p.name for p in accepted if p.reason == NO_IMAGES]:
         text = f"{_format_names(without_images)} trained without any image"
         yield NO_IMAGES, f"{text}; if they are in a column, name it in recipe.data.columns.images"
+    if status.measured is not None and status.measured.older_trainers:
+        yield _OLDER_TRAINER, _describe_older_trainers(status.measured)
     norms = status.measured.norms if status.measured is not None else None
     if accepted and norms is not None and norms.most == 0:
         yield "NothingTrained", f"no participant has changed the model; {_TRAINING_HINT}"
@@ -57,6 +61,27 @@ def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
             hint = "if they save a model by a relative name, they share that file: use rnd.scratch"
             text = f"{_format_names(names)} submitted the same update"
             yield "SameUpdates", f'{text}; {hint} / "best.pt"'
+
+
+def detect_new(status: RoundStatus, previous: RoundStatus) -> Iterator[tuple[str, str]]:
+    """The same without the lasting warnings that the previous round has already given."""
+    repeated = set(_NORM_BOUND_REASONS.intersection(dict(detect(previous))))
+    if _get_older_trainers(status) <= _get_older_trainers(previous):
+        repeated.add(_OLDER_TRAINER)
+    return ((reason, message) for reason, message in detect(status) if reason not in repeated)
+
+
+def _get_older_trainers(status: RoundStatus) -> set[str]:
+    return set() if status.measured is None else set(status.measured.older_trainers or ())
+
+
+def _describe_older_trainers(measured: AggregationStats) -> str:
+    version = READING_VERSIONS.get(measured.lowest_reading or 0, "that of the initial model")
+    return (
+        f"{_format_names(measured.older_trainers or ())} trained with an older fedtrain. In this "
+        f"training, a version before {version} may use other tokens or base weights; upgrade the "
+        "trainer's image or the site's package"
+    )
 
 
 def describe_not_finite(number: int, status: RoundStatus) -> str:
@@ -89,6 +114,8 @@ def _check_sealed_mean(measured: AggregationStats) -> Iterator[tuple[str, str]]:
 
 
 def _format_names(names: Sequence[str]) -> str:
+    if len(names) == 1:
+        return names[0]
     if len(names) > _MAX_NAMES:
         return f"{', '.join(names[:_MAX_NAMES])} and {len(names) - _MAX_NAMES} more"
     return f"{', '.join(names[:-1])} and {names[-1]}"

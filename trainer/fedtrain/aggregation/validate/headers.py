@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+from fedtrain.aggregation.readings import parse_reading
 from fedtrain.aggregation.shard_report import Claim
 from fedtrain.aggregation.validate.subprocesses import Crashed, run_in_subprocesses
 from fedtrain.aggregation.validate.values import InvalidUpdate
@@ -106,6 +107,7 @@ class Inspection:
     length: float = 0.0
     signed: Mapping[str, Any] = field(default_factory=dict)
     encrypted_seeds: Mapping[str, str] = field(default_factory=dict)
+    reading: int | None = None
     offsets: tuple[int, ...] = ()
 
     def to_claim(self, number: int) -> Claim:
@@ -118,6 +120,7 @@ class Inspection:
             epsilon=self.epsilon,
             signed=self.signed,
             boxes=self.encrypted_seeds,
+            reading=self.reading,
         )
 
     def encode(self) -> bytes:
@@ -321,6 +324,7 @@ def _check_file(file: TensorFile, receipt: Receipt, required: Requirements) -> I
         length=_step_length(receipt) if required.counts_steps else 0.0,
         signed=_signed_fields(receipt) if required.task.roster is not None else {},
         encrypted_seeds=receipt.seeds or {} if receipt.bound is not None else {},
+        reading=parse_reading(file.metadata),
         offsets=tuple(
             begin + file.tensors[carrier.name].begin
             for tensor in required.tensors

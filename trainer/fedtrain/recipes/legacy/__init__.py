@@ -7,7 +7,8 @@ training; a contract in pyproject.toml checks that.
 
 To change how today's recipes read, order, batch or answer records, raise `READING` in
 `contract/history.py` once for the next release, and keep the present behavior in a new module that
-`_RELEASES` lists.
+`_RELEASES` lists. Raise `Recipe.lowest_reading` too, but only for the recipes and settings whose
+tokens or base weights change, because it locks older trainers out.
 """
 
 from typing import Any

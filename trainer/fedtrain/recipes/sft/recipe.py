@@ -28,7 +28,7 @@ from fedtrain.recipes.training.loading import (
 )
 from fedtrain.recipes.training.lora import add_lora
 from fedtrain.recipes.training.recipe import Recipe
-from fedtrain.recipes.training.unquantized import choose_unquantized
+from fedtrain.recipes.training.unquantized import choose_unquantized, has_towers
 
 _KIND = "a causal language model or an encoder-decoder model"
 
@@ -75,6 +75,9 @@ class SFT(Recipe[SFTSettings]):
                 unquantized = choose_unquantized(
                     auto_class, config, context, quantizes_towers=self.quantizes_towers
                 )
+        # Reading 4 quantized the towers too, and another task may quantize if this one does not.
+        if frozen and has_towers(config):
+            self.lowest_reading = max(self.lowest_reading, 5)
         model, tokenizer, missing = load_pretrained(
             auto_class, folder, settings, _KIND, bf16=bf16, frozen=frozen, unquantized=unquantized
         )

@@ -13,6 +13,7 @@ from fedtrain.contract import (
     SCHEMA_FILE,
     ParticipantTask,
     Role,
+    find_lowest_reading,
     find_reading,
 )
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
@@ -89,6 +90,10 @@ class TaskContext:
         folder = Path(os.environ.get(ROOT_ENV, MOUNT), self.task.model.path)
         with model_errors(self.task.model):
             return find_reading(read_text(folder / SCHEMA_FILE))
+
+    def read_lowest_reading(self) -> int | None:
+        """The lowest `READING` that may take part, if the initial model states one."""
+        return find_lowest_reading(self.read_global_file(SCHEMA_FILE) or "{}")
 
 
 def read_context() -> TaskContext:

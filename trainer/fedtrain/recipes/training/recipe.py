@@ -36,6 +36,8 @@ class Recipe(ABC, Generic[S]):
         saves_gpu_time: Whether the training began with 0.7.0 or later, whose steps, probes and
             generation round differently on a GPU. Unlike `optimizes_steps`, it holds with a budget.
         skips_unreadable: As in `DataOptions`, for a training that began before 0.7.0.
+        lowest_reading: The lowest `READING` that gives these settings and this model the same
+            tokens and base weights. The initial model states it, and an older trainer refuses.
     """
 
     reader_class: ClassVar[type[Reader[Any, Any]]]
@@ -49,6 +51,7 @@ class Recipe(ABC, Generic[S]):
 
     model: Any
     tokenizer: Any
+    lowest_reading = 4
 
     def __init__(
         self, folder: Path, settings: S, context: TaskContext, *, rank: int | None, bf16: bool

@@ -14,11 +14,13 @@ from transformers.utils import logging
 
 import fedtrain
 from fedtrain import compat
-from fedtrain.contract import READING
+from fedtrain.contract import READING, VERSION
 from fedtrain.distributed.collective import get_rank
-from fedtrain.errors import FedtrainError
-from fedtrain.participant import devices, seeds
+from fedtrain.errors import ContractError, FedtrainError
+from fedtrain.log import log
+from fedtrain.participant import devices, recipe_reading, seeds
 from fedtrain.participant.round import trust_frozen_base
+from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.bandwidth import log_bandwidth
 from fedtrain.recipes.training.context import TaskContext, read_context
@@ -51,11 +53,28 @@ def choose_behavior(
 ) -> type[Recipe[Any]]:
     """The recipe for these settings, as the version that began the training had it."""
     kind, reading = kind.specialize(settings), context.read_reading()
+    if reading > READING:
+        _check_later_reading(context.read_lowest_reading())
     if reading >= READING:
         return kind
     from fedtrain.recipes import legacy  # the only import of old behavior
 
     return legacy.restore_behavior(kind, reading)
+
+
+def _check_later_reading(lowest: int | None) -> None:
+    """Refuse only a known difference, or one upgraded participant would lock out all others."""
+    cause = f"this training began with a later version of fedtrain than this trainer's {VERSION}"
+    remedy = "upgrade the image or the package"
+    if lowest is None:
+        effect = "which may use other tokens or base weights"
+    elif lowest <= READING:
+        effect = "which uses the same tokens and base weights, but may compute its steps otherwise"
+    else:
+        effect = "which would use other tokens or base weights"
+        raise ContractError("TrainerTooOld", f"{cause}, {effect}; {remedy}")
+    if get_rank() == 0:
+        log(mark_warning(f"{cause}, {effect}; {remedy}"))
 
 
 def train(
@@ -85,12 +104,15 @@ def train(
 
     # Outside a federation, `rounds` evaluates whenever it can.
     evaluates = context.task is not None or settings.test_files or settings.hold_out
-    for rnd in fedtrain.rounds(
-        recipe.model,
-        optimizer=tasks.loop.optimizer,
-        evaluate=tasks.evaluate if evaluates else None,
-        files=files,
-    ):
-        trust_frozen_base(rnd)
-        seeds.reseed(rnd.seed)  # sharded ranks must drop the same layers, if the model drops any
-        tasks.train(rnd)
+    with recipe_reading.declare(recipe.lowest_reading):
+        for rnd in fedtrain.rounds(
+            recipe.model,
+            optimizer=tasks.loop.optimizer,
+            evaluate=tasks.evaluate if evaluates else None,
+            files=files,
+        ):
+            trust_frozen_base(rnd)
+            seeds.reseed(
+                rnd.seed
+            )  # sharded ranks must drop the same layers, if the model drops any
+            tasks.train(rnd)

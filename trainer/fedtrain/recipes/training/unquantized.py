@@ -15,6 +15,10 @@ from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.lora import list_text_layers
 
 
+def has_towers(config: Any) -> bool:
+    return config.get_text_config() is not config and not config.is_encoder_decoder
+
+
 def choose_unquantized(
     auto_class: Any, config: Any, context: TaskContext, *, quantizes_towers: bool
 ) -> list[str] | None:
@@ -23,7 +27,7 @@ def choose_unquantized(
     Args:
         quantizes_towers: What to do unless the adapter has recorded a quantization.
     """
-    if config.get_text_config() is config or config.is_encoder_decoder:
+    if not has_towers(config):
         return None
     recorded = context.read_trained_config().get("quantization_config")
     if isinstance(recorded, dict):

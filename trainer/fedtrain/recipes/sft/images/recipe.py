@@ -23,6 +23,7 @@ class ImageSFT(SFT):
     """Whether prompts must have the tokens of the model's processor, as they must since 0.7.0."""
 
     processor: Processor
+    lowest_reading = 5
 
     def load_model(self, folder: Path, *, rank: int | None, bf16: bool) -> tuple[Any, Any]:
         # The operator refuses these too, but a site cannot rely on the coordinator.

@@ -1,0 +1,107 @@
+"""Trainers with different values of `READING` are never mixed silently."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+
+from fedtrain import contract
+from fedtrain.aggregation import engine
+from fedtrain.contract import READING
+from fedtrain.errors import ContractError
+from fedtrain.participant.exchange_store import Store
+from tests.support.recipes.images import ImageSite
+from tests.support.recipes.sft import Site
+from tests.support.releases import LATEST, unpack_release
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = Site(tmp_path, monkeypatch)
+    site.begin()
+    yield site
+    site.exchange.stop()
+
+
+def begin_later(site, lowest):
+    file = site.exchange.root / site.exchange.model.path / contract.SCHEMA_FILE
+    schema = json.loads(file.read_text())
+    schema["history_v1"] |= {"reading": READING + 1, "lowestReading": lowest}
+    file.write_text(json.dumps(schema))
+
+
+def an_aggregation(*tasks):
+    return contract.AggregateTask(
+        training=tasks[0].training,
+        uid=tasks[0].uid,
+        round=1,
+        attempt=1,
+        minimum=1,
+        model=tasks[0].model,
+        output=contract.global_folder(1, 1),
+        candidates=tuple((task.participant, 1) for task in tasks),
+    )
+
+
+def test_a_new_reading_has_a_version():
+    assert max(contract.READING_VERSIONS) == READING, "also review each recipe's lowest_reading"
+
+
+@pytest.mark.parametrize(("lowest", "effect"), [(READING, "the same"), (None, "may use other")])
+def test_a_later_reading_only_warns_unless_tokens_are_known_to_differ(site, capfd, lowest, effect):
+    begin_later(site, lowest)
+    site.run(task := site.task(steps=1))
+    assert f"{effect} tokens" in "".join(capfd.readouterr())
+    result = engine.aggregate(an_aggregation(task), site.exchange.root, 1).result
+    assert (result["verdicts"], result["upToDate"]) == (".", "0")
+    assert result["lowestReading"] == (lowest or READING + 1)
+
+
+def test_a_trainer_with_other_tokens_neither_trains_nor_evaluates(site):
+    begin_later(site, READING + 1)
+    for task in (site.task(steps=1), site.exchange.evaluate()):
+        with pytest.raises(ContractError) as refusal:
+            site.run(task)
+        assert refusal.value.reason == "TrainerTooOld"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("words", "lowest"), [((), 4), (("--lora",), 5), (("--images",), 5)])
+def test_images_and_towers_that_may_be_quantized_need_more(tmp_path, monkeypatch, words, lowest):
+    (site := ImageSite(tmp_path, monkeypatch)).begin(*words)
+    file = site.exchange.root / site.exchange.model.path / contract.SCHEMA_FILE
+    assert contract.find_lowest_reading(file.read_text()) == lowest
+
+
+def test_equal_versions_cause_no_warning(site, capfd):
+    site.run(task := site.task(steps=1))
+    assert "later version" not in "".join(capfd.readouterr())
+    assert "upToDate" not in engine.aggregate(an_aggregation(task), site.exchange.root, 1).result
+
+
+def test_an_update_without_a_reading_is_accepted_and_named_also_after_a_restart(site):
+    site.run(north := site.task(steps=1))
+    site.patch.setattr(Store, "_update_metadata", {})
+    site.run(
+        south := replace(north, participant="south", output=contract.update_folder("south", 1, 1))
+    )
+    for _ in range(2):
+        result = engine.aggregate(an_aggregation(north, south), site.exchange.root, 1).result
+        assert (result["verdicts"], result["upToDate"], result["lowestReading"]) == ("..", "1", 4)
+
+
+@pytest.mark.processes
+def test_the_released_aggregator_reads_the_update_and_the_manifest(site, tmp_path):
+    site.run(trained := site.task(steps=1))
+    task, root = an_aggregation(trained), site.exchange.root
+    digest = engine.aggregate(task, root, 1).result["digest"]
+    env = os.environ | {"PYTHONPATH": unpack_release(LATEST, tmp_path / "released")}
+    env[contract.MESSAGE_ENV] = str(message := tmp_path / "message.json")
+    for output in (task.output, contract.global_folder(1, 2)):
+        env[contract.TASK_ENV] = contract.encode_task(replace(task, output=output))
+        command = [sys.executable, "-m", "fedtrain.aggregation"]
+        subprocess.run(command, env=env, check=True, timeout=60)
+        assert json.loads(message.read_text())["result"]["digest"] == digest
