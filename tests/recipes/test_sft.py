@@ -125,6 +125,33 @@ def test_an_interrupted_round_resumes_from_its_checkpoint(site: Site) -> None:
     assert one.metrics["loss"] == pytest.approx(other.metrics["loss"], rel=1e-6)
 
 
+@pytest.mark.promise
+@pytest.mark.parametrize("change", ["records", "person", "version"])
+def test_a_checkpoint_belongs_to_its_records_and_people(site: Site, change: str) -> None:
+    site.begin("--lora")
+    resume, take_step, steps = Round.resume, OrdinaryLoop._take_step, []
+
+    def fail_once(loop: OrdinaryLoop, *given: Any) -> Any:
+        steps.append(max((int(one["step"]) for one in loop.optimizer.state.values()), default=0))
+        if len(steps) == 2:
+            raise MemoryError
+        return take_step(loop, *given)
+
+    site.patch.setattr(Round, "resume", lambda rnd, **parts: resume(rnd, every=1, **parts))
+    site.patch.setattr(OrdinaryLoop, "_take_step", fail_once)
+    with site.patch.context() as patch:
+        if change == "version":  # a released one saves no digest
+            patch.setattr("fedtrain.recipes.training.tasks.bind_checkpoints", lambda *_: None)
+        with pytest.raises(MemoryError):
+            site.run(site.task(steps=2))
+    if change == "records":
+        file = site.data / "train.jsonl"
+        file.write_text(file.read_text().partition("\n")[2])
+    words = ("--one-record-per-patient",) if change == "person" else ()
+    site.run(site.task(attempt=2, steps=2), words=words)
+    assert steps[2:] == ([1] if change == "version" else [0, 1])
+
+
 @pytest.mark.processes
 def test_two_processes_take_the_same_steps_as_one(site: Site) -> None:
     site.begin("--lora")

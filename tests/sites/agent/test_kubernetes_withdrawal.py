@@ -6,10 +6,12 @@ from datetime import UTC, datetime
 import pytest
 
 from benchmarks.harness.coordinator import coordinating
-from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent import PLURAL, ConsentSpec
 from fedoperator.client.kube import KubeClient
 from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.resources.labels import OFFER_ANNOTATION
+from fedoperator.resources.metadata import is_deleting
+from fedoperator.sites.records.consent.revisions import read_metadata
 from tests.support.sites.cluster_agent import (
     IMAGE,
     NAME,
@@ -44,6 +46,39 @@ async def remove_offer(agent: ClusterAgent) -> None:
     job = await agent.job()
     assert json.loads(job["metadata"]["annotations"].pop(OFFER_ANNOTATION))["version"] == 1
     await agent.harness.api.request("PUT", agent.harness.path("jobs", TRAIN), job)
+
+
+async def test_a_restarted_agent_notices_a_withdrawal_that_was_taken_back(
+    harness, kubectl, tmp_path
+):
+    with coordinating(tmp_path / "run") as coordinator:
+        coordinator.know("north")
+        async with working(harness, coordinator, kubectl.kubeconfig, tmp_path) as agent:
+            await agent.allow(coordinator.offer("north", coordinator.model(), image=IMAGE))
+            await until(agent.job)
+            first = (await agent.job())["metadata"]["uid"]
+            agent.kill()
+            server = KubeClient(harness.namespace, agent.admin)
+            owned, path = ClusterSite(server), server.resource_path(PLURAL, NAME)
+            spec, before = owned.read(NAME).spec, read_metadata(server.read(path)["metadata"])
+            for year in (2090, 2091):  # renewals leave no trace
+                owned.read(NAME)
+                allow = spec.allow.replace(until=datetime(year, 1, 1, tzinfo=UTC))
+                owned.save(NAME, spec.replace(allow=allow))
+            assert read_metadata(server.read(path)["metadata"]) == before
+
+            for answer in (None, server.read(path)["spec"]["allow"]):  # as kubectl does it
+                server.merge_patch(path, {"spec": {"allow": answer}})
+            agent.start()
+
+            async def is_discarded() -> bool:
+                job = await agent.job()
+                return job is None or job["metadata"]["uid"] != first or is_deleting(job)
+
+            try:
+                await until(is_discarded, 90)
+            finally:
+                agent.kill()
 
 
 @pytest.mark.parametrize(

@@ -138,7 +138,8 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
         record.unrecorded = agent.recorder.record_upload(offer, consent, output)
         record.unrecorded = record.unrecorded or agent.renew_token()
         # The checks above take time, in which the owner may have withdrawn.
-        record.unrecorded = record.unrecorded or guard.admit(agent, offer, consent)
+        latest = agent.consents.read_all().get(consent.name) or Consent(name=consent.name)
+        record.unrecorded = record.unrecorded or guard.admit(agent, offer, latest)
     else:
         record.unrecorded = agent.recorder.record_withheld(offer, consent, problem)
     if record.unrecorded is not None:

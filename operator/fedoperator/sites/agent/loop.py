@@ -136,7 +136,9 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
         is_history = has_run and name not in newest and task is not None and task.is_finished
         if task is not None and (offer := task.offer) is not None and not is_history:
             decision = agent.consents.check(offer, datetime.now(UTC), is_newest=name in newest)
-            if workload is not None and not decision.lacks_consent and guard.is_void(agent, offer):
+            is_held = decision.is_in_doubt or guard.is_void(agent, offer)
+            if is_held and workload is not None and not decision.lacks_consent:
+                agent.transfers.cancel_upload(name)
                 continue
         state = observe.observe_task(agent, name, workload, decision)
         step = next_step(state)

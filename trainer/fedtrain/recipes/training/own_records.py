@@ -71,6 +71,7 @@ class OwnRecords:
             settings.one_record_per_patient,
             settings.hold_out,
             settings.encoding,
+            sorted(getattr(settings, "label_map", {}).items()),
         ]
         return hashlib.sha256(json.dumps(parts).encode()).hexdigest()
 

@@ -27,11 +27,13 @@ class ConsentDecision:
     """Whether a task may start, which it may if there are no `blockers`.
 
     has_base_copy: whether the consent names the site's own copy of the base model.
+    is_in_doubt: whether its file has just been deleted or broken, perhaps only by an editor.
     """
 
     consent: Consent | None = None
     blockers: Sequence[Blocker] = ()
     has_base_copy: bool = False
+    is_in_doubt: bool = False
 
     @property
     def lacks_consent(self) -> bool:

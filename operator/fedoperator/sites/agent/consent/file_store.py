@@ -130,7 +130,9 @@ class FileConsentStore(ConsentFolder):
         has_new_status = is_newest and consent.status != old.status
         if has_new_status and name not in self._broken_since:
             self._write_status(name, consent)
-        return ConsentDecision(consent, found, give.base_folder is not None)
+        return ConsentDecision(
+            consent, found, give.base_folder is not None, is_in_doubt=name in self._broken_since
+        )
 
     def _write_status(self, name: str, consent: Consent) -> None:
         """The status only informs the owner, so after a failure the next check tries again.

@@ -9,14 +9,16 @@ from fedoperator.api.consent import ConsentSpec
 from fedoperator.api.consent_status import ConsentStatus
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError, UsageError
-from fedoperator.common.files import open_regular, write_atomic
+from fedoperator.common.files import open_regular, sync_directory, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites.records.consent import data_terms, revisions
 from fedoperator.sites.records.consent.coverage import Consent, parse_consent
-from fedtrain.common import locks
+from fedtrain.common import atomic, locks
 
 SIZE_LIMIT = 2**22
 """Size limit of a consent file in bytes. It repeats the offer, which has a few hundred KiB."""
+
+_TRIES = 5
 
 _HEADER = """\
 # To answer the request, run:
@@ -89,19 +91,37 @@ def update(
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     # Lock the folder, because the agent and `fedtrain consent` change the same files.
     with locks.hold_lock(path.parent / ".lock"):
-        found = load(path)
-        if found.errors:
-            raise UsageError("\n".join(found.errors))
-        old = found.consent
-        consent = replace(old, spec=spec or old.spec, status=status or old.status)
-        document = consent.to_object()
-        if found.version is None:
-            out = shlex.quote(str(path.parent.parent))
-            text = _HEADER.format(name=path.stem, out=out) + dump_yaml(document)
-        else:
-            field, text = "status" if spec is None else "spec", path.read_text("utf-8-sig")
-            text = yaml_text.replace_field(text, field, document[field])
-        if data_terms.have_changed(old.spec, consent.spec):
-            revisions.count_change(path)
-        # A power cut must undo neither a refusal nor a count in status.sent.
-        write_atomic(path, text, durable=True)
+        for _ in range(_TRIES):
+            if _try_update(path, spec, status):
+                return
+    raise UsageError(f"another program keeps changing {path.name}; try again")
+
+
+def _try_update(path: Path, spec: ConsentSpec | None, status: ConsentStatus | None) -> bool:
+    """Returns False if an editor or `rm`, which take no lock, has changed the file meanwhile."""
+    found = load(path)
+    if found.errors:
+        raise UsageError("\n".join(found.errors))
+    old = found.consent
+    consent = replace(old, spec=spec or old.spec, status=status or old.status)
+    document = consent.to_object()
+    if found.version is None:
+        out = shlex.quote(str(path.parent.parent))
+        text = _HEADER.format(name=path.stem, out=out) + dump_yaml(document)
+    else:
+        field = "status" if spec is None else "spec"
+        try:
+            text = yaml_text.replace_field(path.read_text("utf-8-sig"), field, document[field])
+        except FileNotFoundError:
+            return False
+    if data_terms.have_changed(old.spec, consent.spec):
+        revisions.count_change(path)
+    # A power cut must undo neither a refusal nor a count in status.sent.
+    staged = path.with_name(f".{path.stem}.new")
+    write_atomic(staged, text, durable=True)
+    if load(path, found).version != found.version:
+        staged.unlink()
+        return False
+    atomic.rename_over(staged, path)
+    sync_directory(path.parent)
+    return True

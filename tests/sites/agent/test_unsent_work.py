@@ -1,0 +1,231 @@
+"""Unsent work belongs to the data and settings that made it."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from safetensors.numpy import load_file
+
+from benchmarks.harness.coordinator import PATHS, until
+from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.agent import state
+from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.pending_requests import PendingRequests
+from fedoperator.sites.agent.unsent import guard, leftovers, origins
+from fedoperator.sites.records import storage
+from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.consent import specs, yaml_file
+from fedtrain import contract
+from tests.support.sites.agent import SCRIPT, Agent, agent, over
+from tests.support.sites.agent_storage import training
+from tests.support.sites.http_proxy import http_proxy
+from tests.support.sites.offers import NOW
+
+__all__ = ["agent"]  # a fixture
+pytestmark = pytest.mark.promise
+
+OFFER, NAME = training(2), "digits.north"
+WORKER = origins.Worker.from_offer(OFFER)
+HOME = Path(contract.training_folder("digits", WORKER.uid), "north")
+UNSENT = {"midround/2-a/5/x", "optimizer/1-1/x", "state/1-1/residual.safetensors", "alone-3/x"}
+KEPT = {"state/1-1/state.json", "state/1-1/control.safetensors", "scratch/x"}
+
+
+def create(folder: Path, names: set[str]) -> None:
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).touch()
+
+
+def list_files(folder: Path) -> set[str]:
+    return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
+
+
+class Site:
+    """The files of a site whose task has ended, but has not been sent."""
+
+    def __init__(self, root: Path, *, is_released: bool = False) -> None:
+        self.folder, self.file = RunDir(root), root / "consents" / f"{NAME}.yaml"
+        self.restart()
+        self.consents.check(OFFER, NOW)
+        self.consents.allow(OFFER)
+        assert is_released or self.is_admitted()
+        self.home = self.folder.scratch("north") / HOME
+        self.outputs = storage.output_folder(self.folder, OFFER).parent
+        with self.agent.recorder.record_task(OFFER, self.consents.read(NAME)):
+            create(self.home, UNSENT | KEPT)
+            create(self.outputs, {"1/x", "evaluation-1/x", "opening-1/x"})
+
+    def restart(self) -> None:
+        self.consents = FileConsentStore(self.file.parent)
+        self.agent = state.Agent(
+            folder=self.folder,
+            runner=Mock(statuses=dict, drain=lambda _: True),
+            client=Mock(),
+            consents=self.consents,
+            terminal=Mock(),
+            requests=PendingRequests(lambda: None),
+        )
+
+    def is_admitted(self) -> bool:
+        return guard.admit(self.agent, OFFER, self.consents.read(NAME)) is None
+
+    def give(self, **settings: object) -> None:
+        spec = self.consents.read(NAME).spec
+        self.consents.save(NAME, spec.replace(give=SiteSettings.model_validate(settings)))
+
+    def withdraw_and_allow(self) -> None:
+        self.consents.save(NAME, specs.refuse_spec(self.consents.read(NAME)))
+        self.consents.allow(OFFER)
+
+    def check_discarded(self) -> None:
+        self.restart()
+        assert guard.poll(self.agent) == ""
+        assert list_files(self.home) == KEPT
+        assert list_files(self.outputs) == {"opening-1/x"}
+        assert decisions.DISCARDED in [one["event"] for one in log.read_entries(self.folder.root)]
+
+
+CHANGES = {
+    "withdrawn": Site.withdraw_and_allow,
+    "deleted": lambda site: site.file.unlink(),
+    "data": lambda site: site.give(env={"DATA": "/right"}),
+    "person": lambda site: site.give(person={"column": "mrn"}),
+    "undone": lambda site: (site.give(encoding="gb18030"), site.give()),
+    "edited": lambda site: site.file.write_text(site.file.read_text().replace("train.py", "b.py")),
+}
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_change_while_the_agent_is_stopped_discards(tmp_path, change, is_released):
+    site = Site(tmp_path, is_released=is_released)
+    CHANGES[change](site)
+    site.check_discarded()
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_renewal_and_other_settings_lose_nothing(tmp_path, is_released):
+    site = Site(tmp_path, is_released=is_released)
+    site.consents.save(NAME, specs.allow_spec(site.consents.read(NAME), NOW.replace(year=2090)))
+    site.give(trainer={"sharedMemory": "1Gi"})
+    site.restart()
+    assert guard.poll(site.agent) == ""
+    assert site.is_admitted()
+    assert list_files(site.home) == UNSENT | KEPT
+
+
+def test_another_inherited_data_folder_discards(tmp_path, monkeypatch):
+    site = Site(tmp_path)
+    monkeypatch.setenv("DATA", "/right")
+    site.check_discarded()
+
+
+@pytest.mark.parametrize("step", [(origins, "write"), (leftovers, "_remove"), (log, "append")])
+def test_nothing_is_admitted_until_an_interrupted_discard_is_complete(tmp_path, monkeypatch, step):
+    site = Site(tmp_path)
+    site.withdraw_and_allow()
+    with monkeypatch.context() as patch:
+        patch.setattr(*step, Mock(side_effect=OSError("the disk is broken")))
+        assert "the disk is broken" in guard.poll(site.agent)
+    site.restart()
+    assert not site.is_admitted()
+    site.check_discarded()
+    assert site.is_admitted()
+
+
+def test_a_discard_waits_for_processes_that_may_still_save(tmp_path):
+    site = Site(tmp_path)
+    site.withdraw_and_allow()
+    site.agent.runner.drain = lambda _: False
+    guard.poll(site.agent)
+    assert not site.is_admitted()
+
+
+def test_an_unconfirmed_initial_model_is_discarded(tmp_path):
+    site = Site(tmp_path)
+    task = replace(OFFER.task, role=contract.Role.INIT, round=0, output="global/0/1", model=None)
+    initial = replace(OFFER, task=task)
+    assert guard.admit(site.agent, initial, site.consents.read(NAME)) is None
+    create(storage.output_folder(site.folder, initial), {"x"})
+    site.withdraw_and_allow()
+    site.check_discarded()
+    assert not storage.has_output(site.folder, initial)
+
+
+def test_writing_a_status_does_not_bring_a_deleted_consent_back(tmp_path, monkeypatch):
+    site, write = Site(tmp_path), yaml_file.write_atomic
+
+    def delete_and_write(*given, **options):
+        site.file.unlink(missing_ok=True)
+        write(*given, **options)
+
+    monkeypatch.setattr(yaml_file, "write_atomic", delete_and_write)
+    site.consents.count_upload(OFFER, 1, NOW)
+    assert site.consents.read(NAME).spec == ConsentSpec()
+
+
+def run_pod(scratch: Path, discard: str) -> subprocess.CompletedProcess[bytes]:
+    words = leftovers.build_sweep(WORKER, discard, str(scratch), str(scratch / "report"))
+    assert "$" not in "".join(words)  # Kubernetes would expand it
+    command = [sys.executable, "-S", *words[1:], "echo", "ran"]  # -S: without any fedtrain
+    return subprocess.run(command, capture_output=True, timeout=60)
+
+
+def test_a_pod_sweeps_its_claim_once_for_each_discard(tmp_path):
+    for discard, left in (("a", KEPT), ("a", UNSENT | KEPT), ("b", KEPT)):
+        create(tmp_path / HOME, UNSENT | KEPT)
+        assert run_pod(tmp_path, discard).stdout == b"ran\n"
+        assert list_files(tmp_path / HOME) == left
+
+
+def test_a_pod_that_cannot_sweep_does_not_train(tmp_path):
+    (tmp_path / HOME).mkdir(parents=True)
+    (tmp_path / HOME / "state").symlink_to("state")  # not even root can list this
+    ended = run_pod(tmp_path, "a")
+    assert (ended.returncode, ended.stdout) == (contract.Exit.DATA, b"")
+    assert json.loads((tmp_path / "report").read_text())["reason"] == "ScratchNotWritable"
+
+
+@pytest.mark.processes
+def test_the_manuals_erasure_discards_a_half_uploaded_update(agent: Agent):
+    page = (Path(__file__).parents[3] / "docs/how-to/site-privacy.md").read_text()
+    section = page.partition("## Erase copies of records")[2].partition("\n## ")[0]
+    commands = "\n".join(re.findall(r"^\$ (.*)", section, re.M)).replace("hospital-a", "north")
+    records, coordinator = agent.home / "records", agent.coordinator
+    records.write_text("Ada Bob Eve")
+    script = SCRIPT.replace("+= 1", f"+= len(open({str(records)!r}).read().split())")
+    (agent.home / "scripts/train.py").write_text(script)
+    offer = coordinator.offer("north", coordinator.model())
+
+    def refuse_receipts(request):
+        return 403 if contract.RECEIPT_FILE in request.path else None
+
+    with http_proxy(coordinator.listening.getsockname()[1], refuse_receipts) as proxy:
+        agent.url = proxy.url
+        agent.start("--yes")
+        until(lambda: proxy.refused, 60)
+        agent.stop()
+        records.write_text("Ada Bob")
+        said = subprocess.check_output(
+            ["bash", "-ec", commands.replace("fedtrain", f"{sys.executable} -m fedoperator.cli")],
+            cwd=agent.out,
+            env=os.environ | {"PYTHONPATH": PATHS},
+            input="y\n",
+            text=True,
+            timeout=120,
+        )
+        proxy.refuse = lambda _: None
+        agent.start()
+        assert over(agent, offer).state == "Succeeded", agent.said
+    assert "rnd.state stays" in said
+    update = load_file(coordinator.root / offer.task.output / contract.UPDATE_FILE)
+    assert update["w"] == pytest.approx(2, abs=1e-3)
