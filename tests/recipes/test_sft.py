@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import torch
 from torch.distributed.checkpoint import FileSystemReader
 
 from fedtrain import Round, hf
-from fedtrain.contract import BASE_ENV, DATA_ENV
+from fedtrain.contract import BASE_ENV, DATA_ENV, Role, output_folder
 from fedtrain.errors import ContractError
 from fedtrain.recipes.sft.logits import compute_logits, find_head
 from fedtrain.recipes.sft.recipe import SFT
@@ -150,6 +151,30 @@ def test_a_checkpoint_belongs_to_its_records_and_people(site: Site, change: str)
     words = ("--one-record-per-patient",) if change == "person" else ()
     site.run(site.task(attempt=2, steps=2), words=words)
     assert steps[2:] == ([1] if change == "version" else [0, 1])
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("is_erased", [False, True])
+def test_the_baselines_progress_belongs_to_its_records(site: Site, is_erased: bool) -> None:
+    site.begin("--lora")
+    output = output_folder(Role.ALONE, "north", 2, 1)
+    task = replace(site.task(2, steps=1), role=Role.ALONE, output=output)
+    train_round, numbers = OrdinaryLoop.train_round, []
+
+    def fail_once(loop: OrdinaryLoop, rnd: Round, *given: Any) -> Any:
+        numbers.append(rnd.number)
+        if numbers == [1, 2]:
+            raise MemoryError
+        return train_round(loop, rnd, *given)
+
+    site.patch.setattr(OrdinaryLoop, "train_round", fail_once)
+    with pytest.raises(MemoryError):
+        site.run(task)
+    if is_erased:
+        file = site.data / "train.jsonl"
+        file.write_text(file.read_text().partition("\n")[2])
+    site.run(task)
+    assert numbers[2:] == ([1, 2] if is_erased else [2])
 
 
 @pytest.mark.processes

@@ -11,7 +11,7 @@ folder is read or written, and it is removed once the metrics are published.
 """
 
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from fedtrain.checkpoint import round_state
 from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedTensors
 from fedtrain.checkpoint.user_state import STATE_FILE, State
 from fedtrain.contract import ALONE_LABEL, ParticipantTask, Role
+from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files import publication
 from fedtrain.files.layout import Array
@@ -33,6 +34,8 @@ from fedtrain.participant.local_layers import MODEL_FILE, LocalTensors
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
 from fedtrain.supervisor.progress import tracker
+
+_DATA_FILE = "data-digest"
 
 Attempt = tuple[int, int]
 """A round, and the attempt that trained it."""
@@ -60,6 +63,24 @@ def train_alone(session: Session, evaluate: Evaluate | None) -> Iterator[Round]:
     yield from _local_session(session, Role.EVALUATE, task.round, previous).run(evaluate)
     if ranks.rank == 0:
         _remove_progress(task)
+
+
+def bind_progress(task: ParticipantTask, data: str) -> None:
+    """For a recipe: note the digest of the data that the saved rounds are trained on."""
+    round_state.append(task, _DATA_FILE, f"{data}\n")
+
+
+def drop_other_progress(task: ParticipantTask, ranks: Ranks, digest: Callable[[], str]) -> None:
+    """For a recipe: remove the rounds that were trained on other data; collective."""
+    file = round_state.participant_folder(task) / _DATA_FILE
+    with round_state.scratch_errors("StateUnreadable"):
+        publication.refresh_path(file)
+        noted = set(file.read_text().split()) if file.exists() else set()
+    if ranks.broadcast(noted) and noted != {digest()} and ranks.rank == 0:
+        with round_state.scratch_errors("ScratchNotWritable"):
+            for folder in file.parent.glob("*/"):
+                publication.remove(folder)
+            file.unlink()  # last, so that the next attempt finishes an interrupted removal
 
 
 def _find_progress(task: ParticipantTask, *, can_resume: bool) -> Attempt | None:

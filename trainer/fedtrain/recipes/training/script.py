@@ -14,11 +14,11 @@ from transformers.utils import logging
 
 import fedtrain
 from fedtrain import compat
-from fedtrain.contract import READING, VERSION
+from fedtrain.contract import READING, VERSION, Role
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.log import log
-from fedtrain.participant import devices, recipe_reading, seeds
+from fedtrain.participant import alone_baseline, devices, recipe_reading, seeds
 from fedtrain.participant.round import trust_frozen_base
 from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.settings import Settings
@@ -101,6 +101,11 @@ def train(
     files = prepare_files(recipe)
     records = OwnRecords(recipe, temporary)
     tasks = PrivateTasks(runner, records) if context.has_budget else OrdinaryTasks(runner, records)
+
+    if context.task is not None and context.task.role is Role.ALONE:
+        alone_baseline.drop_other_progress(
+            context.task, runner.ranks, lambda: records.compute_fingerprint(records.read_training())
+        )
 
     # Outside a federation, `rounds` evaluates whenever it can.
     evaluates = context.task is not None or settings.test_files or settings.hold_out

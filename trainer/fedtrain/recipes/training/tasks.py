@@ -5,9 +5,10 @@ from dataclasses import replace
 from typing import Any
 
 import fedtrain
-from fedtrain.contract import NO_IMAGES
+from fedtrain.contract import NO_IMAGES, Role
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError
+from fedtrain.participant import alone_baseline
 from fedtrain.participant.round import Round, bind_checkpoints
 from fedtrain.recipes.data import Split
 from fedtrain.recipes.settings import Settings
@@ -42,7 +43,10 @@ class Tasks(ABC):
         if warning := recipe.order.find_warning(rnd, settings, len(split.records), context):
             self._records.warn(warning)
         publish_files(split)
-        bind_checkpoints(rnd, self._records.compute_fingerprint(split))
+        fingerprint = self._records.compute_fingerprint(split)
+        bind_checkpoints(rnd, fingerprint)
+        if context.task is not None and context.task.role is Role.ALONE and get_rank() == 0:
+            alone_baseline.bind_progress(context.task, fingerprint)
         self._train_round(rnd, split, settings)
 
     def evaluate(self, _: Any) -> dict[str, Any]:
