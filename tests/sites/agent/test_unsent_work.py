@@ -86,6 +86,11 @@ class Site:
         self.consents.save(NAME, specs.refuse_spec(self.consents.read(NAME)))
         self.consents.allow(OFFER)
 
+    def allow_other_script(self) -> None:
+        spec = self.consents.read(NAME).spec
+        allow = spec.allow.replace(scripts={"train.py": f"sha256:{'1' * 64}"})
+        self.consents.save(NAME, spec.replace(allow=allow))
+
     def check_discarded(self) -> None:
         self.restart()
         assert guard.poll(self.agent) == ""
@@ -96,6 +101,7 @@ class Site:
 
 CHANGES = {
     "withdrawn": Site.withdraw_and_allow,
+    "script": Site.allow_other_script,
     "deleted": lambda site: site.file.unlink(),
     "data": lambda site: site.give(env={"DATA": "/right"}),
     "person": lambda site: site.give(person={"column": "mrn"}),

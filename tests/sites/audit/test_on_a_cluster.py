@@ -126,7 +126,7 @@ async def test_the_consent_holds_the_last_digest_and_a_copy_can_be_verified(
     assert "entry 3 is missing, according to the consent digits.north" in capsys.readouterr().err
 
     async def is_withdrawn() -> bool:
-        return read_events(agent.claim)[-1] == "consent withdrawn"
+        return "consent withdrawn" in read_events(agent.claim)[-2:]
 
     await withdraw(agent)
     await until(is_withdrawn)

@@ -67,7 +67,7 @@ def admit(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:
         bound = _bind(origin, consent.spec, revision)
         _store(agent, worker, bound.replace(initial_attempts=unconfirmed))
     except OSError as error:
-        return Problem(reason=SITE_DISK_FAILED, message=f"the origin of its work: {error}")
+        return Problem(reason=SITE_DISK_FAILED, message=str(error))
     if origin.discard and origin.fingerprint is None:
         agent.log(f"{consent.name} starts again. {data_terms.describe_consequences(consent.spec)}")
     return None

@@ -16,8 +16,8 @@ _REMEDIES = {CONFIRM_UNIT_ENV, "MISSING_STATE"}
 CONSEQUENCES = (
     "An agent of 0.8.0 or later discards the work that was not sent before your withdrawal or "
     "change, with the optimizer's state and the codec's residual. What the sent rounds have left "
-    "in SCAFFOLD's control variate, local layers and rnd.state stays and shapes later updates, as "
-    "do a script's own files in rnd.scratch."
+    "in SCAFFOLD's control variate, local layers, a personal model and rnd.state stays and shapes "
+    "later results, as do a script's own files in rnd.scratch."
 )
 _WITH_BUDGET = (
     "Nothing is refunded, so repeated steps may end the privacy budget early. Rounds that were "
@@ -53,6 +53,7 @@ def select(spec: ConsentSpec) -> dict[str, object] | None:
     return terms | {
         "allow.training": allow.training,
         "allow.command": allow.command,
+        "allow.scripts": allow.scripts or {},  # they open the files, and say who is one person
         "allow.args": [word for word in allow.args if not word.startswith("--micro-batch-size=")],
         "shown.restore": spec.shown and spec.shown.restore,  # a backup may predate a withdrawal
     }
@@ -63,7 +64,7 @@ def is_term(path: str) -> bool:
     part, _, name = path.partition(".")
     if part == "give":
         return name not in _OTHER_SETTINGS
-    return path in ("allow.command", "allow.args", "allow.env", "shown.restore")
+    return path in ("allow.command", "allow.args", "allow.env", "allow.scripts", "shown.restore")
 
 
 def have_changed(old: ConsentSpec, new: ConsentSpec) -> bool:
