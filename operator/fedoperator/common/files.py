@@ -34,6 +34,12 @@ def write_atomic(
         sync_directory(path.parent)
 
 
+def replace_durably(source: Path, path: Path) -> None:
+    """Put a flushed file in the place of `path`, so that this survives a power failure."""
+    atomic.rename_over(source, path)
+    sync_directory(path.parent)
+
+
 def sync_directory(path: Path) -> None:
     """Flush the entries of a directory to disk, on file systems that support it."""
     try:

@@ -16,10 +16,10 @@ from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import state
+from fedoperator.sites.agent import state, unsent_guard
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.pending_requests import PendingRequests
-from fedoperator.sites.agent.unsent import guard, leftovers, origins
+from fedoperator.sites.agent.unsent import leftovers, origins
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.audit import decisions, log
 from fedoperator.sites.records.consent import specs, yaml_file
@@ -76,7 +76,7 @@ class Site:
         )
 
     def is_admitted(self) -> bool:
-        return guard.admit(self.agent, OFFER, self.consents.read(NAME)) is None
+        return unsent_guard.admit(self.agent, OFFER, self.consents.read(NAME)) is None
 
     def give(self, **settings: object) -> None:
         spec = self.consents.read(NAME).spec
@@ -93,7 +93,7 @@ class Site:
 
     def check_discarded(self) -> None:
         self.restart()
-        assert guard.poll(self.agent) == ""
+        assert unsent_guard.poll(self.agent) == ""
         assert list_files(self.home) == KEPT
         assert list_files(self.outputs) == {"opening-1/x"}
         assert decisions.DISCARDED in [one["event"] for one in log.read_entries(self.folder.root)]
@@ -124,7 +124,7 @@ def test_a_renewal_and_other_settings_lose_nothing(tmp_path, is_released):
     site.consents.save(NAME, specs.allow_spec(site.consents.read(NAME), NOW.replace(year=2090)))
     site.give(trainer={"sharedMemory": "1Gi"})
     site.restart()
-    assert guard.poll(site.agent) == ""
+    assert unsent_guard.poll(site.agent) == ""
     assert site.is_admitted()
     assert list_files(site.home) == UNSENT | KEPT
 
@@ -141,7 +141,7 @@ def test_nothing_is_admitted_until_an_interrupted_discard_is_complete(tmp_path, 
     site.withdraw_and_allow()
     with monkeypatch.context() as patch:
         patch.setattr(*step, Mock(side_effect=OSError("the disk is broken")))
-        assert "the disk is broken" in guard.poll(site.agent)
+        assert "the disk is broken" in unsent_guard.poll(site.agent)
     site.restart()
     assert not site.is_admitted()
     site.check_discarded()
@@ -152,7 +152,7 @@ def test_a_discard_waits_for_processes_that_may_still_save(tmp_path):
     site = Site(tmp_path)
     site.withdraw_and_allow()
     site.agent.runner.drain = lambda _: False
-    guard.poll(site.agent)
+    unsent_guard.poll(site.agent)
     assert not site.is_admitted()
 
 
@@ -160,7 +160,7 @@ def test_an_unconfirmed_initial_model_is_discarded(tmp_path):
     site = Site(tmp_path)
     task = replace(OFFER.task, role=contract.Role.INIT, round=0, output="global/0/1", model=None)
     initial = replace(OFFER, task=task)
-    assert guard.admit(site.agent, initial, site.consents.read(NAME)) is None
+    assert unsent_guard.admit(site.agent, initial, site.consents.read(NAME)) is None
     create(storage.output_folder(site.folder, initial), {"x"})
     site.withdraw_and_allow()
     site.check_discarded()

@@ -8,7 +8,13 @@ from fedoperator.common.formatting import format_bytes
 from fedoperator.kube import errors
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.rounds.observed import Problem
-from fedoperator.sites.agent import disk_space, initial_models, opened_sets, privacy_ledgers
+from fedoperator.sites.agent import (
+    disk_space,
+    initial_models,
+    opened_sets,
+    privacy_ledgers,
+    unsent_guard,
+)
 from fedoperator.sites.agent.audit_recorder import NotRecorded
 from fedoperator.sites.agent.model_actions import ModelActions
 from fedoperator.sites.agent.outgoing_files import Output
@@ -18,7 +24,6 @@ from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.steps import UPLOADED, Action, NextStep, TaskState
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.upload import upload_output
-from fedoperator.sites.agent.unsent import guard
 from fedoperator.sites.records import nofollow, storage
 from fedoperator.sites.records.consent.coverage import Consent
 
@@ -83,7 +88,7 @@ def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:
 
     if not agent.requests.can_start(name := f"start {offer.id}"):
         return False
-    if (problem := guard.admit(agent, offer, consent)) is not None:
+    if (problem := unsent_guard.admit(agent, offer, consent)) is not None:
         return postpone(problem, POLL_INTERVAL)
     agent.remove_unneeded()  # such as the previous model, now that the next one is here
     if (shortage := disk_space.find_shortage(agent.folder, offer)) is not None:
@@ -119,7 +124,7 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
     record, spec, folder = agent.records[offer.id], consent.spec, agent.folder
     if not agent.requests.can_start(name := f"upload {offer.id}"):
         return
-    record.unrecorded = guard.admit(agent, offer, consent)
+    record.unrecorded = unsent_guard.admit(agent, offer, consent)
     if record.unrecorded is not None:
         return
     agent.results.record_task(offer, spec.give)
@@ -139,7 +144,7 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
         record.unrecorded = record.unrecorded or agent.renew_token()
         # The checks above take time, in which the owner may have withdrawn.
         latest = agent.consents.read_all().get(consent.name) or Consent(name=consent.name)
-        record.unrecorded = record.unrecorded or guard.admit(agent, offer, latest)
+        record.unrecorded = record.unrecorded or unsent_guard.admit(agent, offer, latest)
     else:
         record.unrecorded = agent.recorder.record_withheld(offer, consent, problem)
     if record.unrecorded is not None:

@@ -27,6 +27,7 @@ from fedoperator.sites.agent import (
     opened_sets,
     readiness,
     retention,
+    unsent_guard,
 )
 from fedoperator.sites.agent.check.trial import Tools
 from fedoperator.sites.agent.consent.base import ConsentDecision
@@ -38,7 +39,6 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_devices, format_status
 from fedoperator.sites.agent.steps import next_step
 from fedoperator.sites.agent.transport.responses import read_json
-from fedoperator.sites.agent.unsent import guard
 from fedoperator.sites.records import probe_notes
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.sites.records.consent.shown_request import OTHER_FOLDER_WARNING, RESTORE_WARNING
@@ -80,7 +80,7 @@ def poll(agent: Agent) -> bool:
         _stop_tasks_without_consent(agent)
         changed |= agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
         agent.terminal.set_status(_LEDGER, escape.line(agent.copies.poll(agent.runner.statuses())))
-        agent.terminal.set_status(_UNSENT, escape.line(guard.poll(agent)))
+        agent.terminal.set_status(_UNSENT, escape.line(unsent_guard.poll(agent)))
         _sweep(agent)
         _recount_gpus(agent)
         if agent.duplicate_error:
@@ -104,7 +104,7 @@ def watch_consents(agent: Agent) -> None:
     """Act on a withdrawal while the stopping agent waits for checkpoints, and sends nothing."""
     _stop_tasks_without_consent(agent)
     agent.runner.manage_idle(agent.consents, agent.resident, datetime.now(UTC))
-    agent.terminal.set_status(_UNSENT, escape.line(guard.poll(agent)))
+    agent.terminal.set_status(_UNSENT, escape.line(unsent_guard.poll(agent)))
     agent.recorder.record_decisions()
 
 
@@ -136,7 +136,7 @@ def _advance_tasks(agent: Agent, tasks: Mapping[str, OfferedTask]) -> bool:
         is_history = has_run and name not in newest and task is not None and task.is_finished
         if task is not None and (offer := task.offer) is not None and not is_history:
             decision = agent.consents.check(offer, datetime.now(UTC), is_newest=name in newest)
-            is_held = decision.is_in_doubt or guard.is_void(agent, offer)
+            is_held = decision.is_in_doubt or unsent_guard.is_void(agent, offer)
             if is_held and workload is not None and not decision.lacks_consent:
                 agent.transfers.cancel_upload(name)
                 continue

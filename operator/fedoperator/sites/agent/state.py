@@ -104,7 +104,7 @@ class Agent:
         takes_progress: As in the `Listing`.
         verified: (training uid, base model digest) → the file stats when that digest last matched.
         checks: The owner's trials, which run and clean up tasks of their own.
-        origins: What `unsent.guard` knows about each participant's work, once it has read that.
+        origins: What `unsent_guard` knows about each participant's work, once it has read that.
         swept_at: When the agent started or last looked for unused files, in monotonic seconds.
         shown_at: When it last read the progress of its tasks for the owner.
         written_at: When it last wrote that to each FederatedConsent, if that is recent.

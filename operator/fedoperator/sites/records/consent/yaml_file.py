@@ -9,11 +9,11 @@ from fedoperator.api.consent import ConsentSpec
 from fedoperator.api.consent_status import ConsentStatus
 from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError, UsageError
-from fedoperator.common.files import open_regular, sync_directory, write_atomic
+from fedoperator.common.files import open_regular, replace_durably, write_atomic
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.sites.records.consent import data_terms, revisions
 from fedoperator.sites.records.consent.coverage import Consent, parse_consent
-from fedtrain.common import atomic, locks
+from fedtrain.common import locks
 
 SIZE_LIMIT = 2**22
 """Size limit of a consent file in bytes. It repeats the offer, which has a few hundred KiB."""
@@ -122,6 +122,5 @@ def _try_update(path: Path, spec: ConsentSpec | None, status: ConsentStatus | No
     if load(path, found).version != found.version:
         staged.unlink()
         return False
-    atomic.rename_over(staged, path)
-    sync_directory(path.parent)
+    replace_durably(staged, path)
     return True
