@@ -1,5 +1,6 @@
 """Shared text neither hides a recital nor keeps the owner from reading it."""
 
+import itertools
 import json
 import random
 
@@ -36,23 +37,33 @@ def test_a_record_counts_above_either_limit(records, counted):
     assert sum(bool(limits.list_counted(one)) for one in drawn) == counted
 
 
-@pytest.mark.parametrize(("terms", "records", "limit"), [(1, 1, 150), (4, 1, 300), (4, 7, 150)])
-def test_only_a_few_records_among_lists_need_a_wider_margin(terms, records, limit):
-    tests = 200 * [statistics.Comparison(1, 0, terms * a_record(100, 100).passages)]
-    drawn = records * [a_record(200, 200)] + tests[records:]
-    assert statistics.choose_limits(drawn, tests, tests).bits == limit
-
-
 @pytest.mark.promise
-@pytest.mark.parametrize(("guessed", "repeated"), [(13, 3), (51, 0)], ids=["above", "below"])
-def test_a_recited_list_of_common_terms_is_quoted_whole(
-    tmp_path, monkeypatch, request, guessed, repeated
-):
-    """The model gives each training record, and the first `guessed` tokens of a test record."""
+@pytest.mark.parametrize("templates", [(), (200,), (200, 120), (300, 200, 120)], ids=str)
+@pytest.mark.parametrize("recitals", [1, 6, 50])
+@pytest.mark.parametrize(("best", "limit"), [(5, 60), (70, 120), (150, 200)])
+def test_a_secret_counts_above_the_limit_of_0_7_0(templates, recitals, best, limit):
+    def a_form(bits):
+        standard = [a_record(whole_bits).passages[0] for whole_bits in templates]
+        return statistics.Comparison(1, 0, [*a_record(bits, bits).passages, *standard])
+
+    tests = 200 * [a_form(best)]
+    for bits in (limit + 1, limit + 70):
+        training = recitals * [a_form(bits)] + tests[recitals:]
+        limits = statistics.choose_limits(training, tests, tests)
+        assert sum(bool(limits.list_counted(one)) for one in training) == recitals
+        assert limits.bits == limit
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
     site = Site(tmp_path, monkeypatch)
-    request.addfinalizer(site.exchange.stop)
-    lists = [" ".join(random.Random(seed).sample(TERMS, 4)) for seed in range(20)]
-    for name, prompt, own in (("train", "w5", lists[:3]), ("test", "w6", lists[3:])):
+    yield site
+    site.exchange.stop()
+
+
+def count_recitals(site, monkeypatch, training, tests, guessed):
+    """The model gives each training record, and the first `guessed` tokens of a test record."""
+    for name, prompt, own in (("train", "w5", training), ("test", "w6", tests)):
         rows = [json.dumps({"prompt": prompt, "completion": text}) for text in own]
         (site.data / f"{name}.jsonl").write_text("\n".join(rows))
     place = check._place_scores
@@ -65,7 +76,21 @@ def test_a_recited_list_of_common_terms_is_quoted_whole(
     monkeypatch.setattr(check, "_place_scores", recite)
     site.begin("--memorization=20")
     site.run(task := site.exchange.evaluate(round=1))
-    assert Memorization.from_metrics(site.exchange.receipt(task).metrics).repeated == repeated
+    return Memorization.from_metrics(site.exchange.receipt(task).metrics).repeated
+
+
+def test_duplicated_lists_count_outside_the_random_sample(site, monkeypatch):
+    orders = random.Random(0).sample(list(itertools.permutations(TERMS, 4)), 30)
+    lists = [" ".join(terms) for terms in orders]
+    short = [f"w{first} w{second}" for first, second in itertools.permutations(range(5, 20), 2)]
+    assert count_recitals(site, monkeypatch, 2 * lists[:10] + short, lists[10:], guessed=35) == 10
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize(("guessed", "repeated"), [(13, 3), (51, 0)], ids=["above", "below"])
+def test_a_recited_list_of_common_terms_is_quoted_whole(site, monkeypatch, guessed, repeated):
+    lists = [" ".join(random.Random(seed).sample(TERMS, 4)) for seed in range(20)]
+    assert count_recitals(site, monkeypatch, lists[:3], lists[3:], guessed) == repeated
     (file,) = site.federation.scratch.rglob(PASSAGES_FILE.format(1))
     entries = [" ".join(one.replace("|", "").split()) for one in file.read_text().split("\n\n")]
     for line, text in enumerate(lists[:3], 1):

@@ -128,7 +128,7 @@ class MemorizationCheck:
 
         drawn, tests = [training[index] for index in random.tolist()], list(tested.values())
         unseen = [tested[index] for index in base.chosen.unseen.tolist()]
-        limits = statistics.choose_limits(drawn, tests, unseen)
+        limits = statistics.choose_limits(list(training.values()), tests, unseen)
         gains = [one.gain for one in drawn], [one.gain for one in tests]
         if not all(map(math.isfinite, (*gains[0], *gains[1]))):
             self._records.warn("evaluation.memorization has no result, as a loss is not finite")

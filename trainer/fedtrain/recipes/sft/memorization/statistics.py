@@ -112,47 +112,33 @@ def _list_passages(
 
 
 def choose_limits(
-    drawn: Sequence[Comparison], tests: Sequence[Comparison], unseen: Sequence[Comparison]
+    training: Sequence[Comparison], tests: Sequence[Comparison], unseen: Sequence[Comparison]
 ) -> Limits:
     """Without a margin, chance would often exceed the test records' best passages.
 
     Args:
-        drawn: The random part of the training sample.
+        training: The whole sample, because a model may recite only the duplicated records.
         unseen: The `tests` whose answers no training record has. The limit with shared text needs
             the others too, or a standard answer would count.
     """
-    return Limits(_choose_own_limit(drawn, unseen), _choose_whole_limit(drawn, tests))
+    # A margin that ruled out the lucky guess of a rare term would also hide secrets of its size.
+    bits = max(FEWEST_BITS, max(test.best for test in unseen) + MARGIN_BITS)
+    return Limits(bits, _choose_whole_limit(training, tests))
 
 
-def _choose_own_limit(drawn: Sequence[Comparison], tests: Sequence[Comparison]) -> float:
-    """In a list, each lucky guess adds a whole term, so a few records need a margin of two."""
-    best = max(test.best for test in tests)
-    limit = max(FEWEST_BITS, best + MARGIN_BITS)
-    if _is_beyond_luck([one.best > limit for one in drawn], len(tests)):
-        return limit
-    term = float(np.median([_find_second_best(test) for test in tests]))
-    return max(limit, best + 2 * min(best, term))
-
-
-def _choose_whole_limit(drawn: Sequence[Comparison], tests: Sequence[Comparison]) -> float:
+def _choose_whole_limit(training: Sequence[Comparison], tests: Sequence[Comparison]) -> float:
     """Luck can give most of a list of common terms, so a few records need twice the best bits."""
     best = max(test.best_whole for test in tests)
     limit = max(FEWEST_BITS, best + NARROW_MARGIN_BITS)
-    if _is_beyond_luck([one.best_whole > limit for one in drawn], len(tests)):
+    if _is_beyond_luck([one.best_whole > limit for one in training], len(tests)):
         return limit
     return max(limit, best + MARGIN_BITS, 2 * best)
 
 
-def _find_second_best(record: Comparison) -> float:
-    """These bits are a term's in a list, but few in free text, even if that has a disclaimer."""
-    bits = sorted(passage.whole_bits for passage in record.passages)
-    return bits[-2] if len(bits) > 1 else 0.0
-
-
 def _is_beyond_luck(exceeds: Sequence[bool], tests: int) -> bool:
     """Whether so many training records would seldom beat all test records, if both were alike."""
-    drawn, above = len(exceeds), sum(exceeds)
-    return math.comb(drawn, above) / math.comb(drawn + tests, above) <= CHANCE
+    training, above = len(exceeds), sum(exceeds)
+    return math.comb(training, above) / math.comb(training + tests, above) <= CHANCE
 
 
 def compute_auc(
