@@ -3,6 +3,7 @@
 Each step lasts a second here, so a round has six steps, of which a head start takes two.
 """
 
+import contextlib
 import itertools
 import signal
 from dataclasses import dataclass, replace
@@ -14,6 +15,7 @@ import torch
 from fedtrain import Round
 from fedtrain.checkpoint import storage
 from fedtrain.contract import SCRATCH_ENV, Role, output_folder
+from fedtrain.errors import TryAgain
 from fedtrain.participant.head_start import find_obstacle
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.recipes.training import script, time_limit
@@ -151,6 +153,22 @@ def test_a_round_that_does_not_follow_starts_as_in_a_new_process(
     assert np.array_equal(site.steps[8].before, site.steps[0].before)
     assert why in capfd.readouterr().err
     assert np.array_equal(site.update(second), repeat(site, second))
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("erased", [0, 1])
+def test_neither_the_steps_nor_the_records_outlive_a_changed_file(site, erased):
+    first, second = two_rounds(site)
+    file, take = site.data / "train.jsonl", OrdinaryLoop._take_head_start
+
+    def take_and_rewrite(*given):
+        take(*given)
+        file.write_text("".join(file.read_text().splitlines(keepends=True)[erased:]))
+
+    site.patch.setattr(OrdinaryLoop, "_take_head_start", take_and_rewrite)
+    with pytest.raises(TryAgain) if erased else contextlib.nullcontext():
+        site.run(first, second, words=AHEAD)
+    assert len(site.steps) == (8 if erased else 12)
 
 
 def test_a_checkpoint_of_the_next_round_contains_the_head_start(site):

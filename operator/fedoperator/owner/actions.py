@@ -95,7 +95,7 @@ class Actions:
         if spec != consent.spec:
             answer.save(self.site, consent, spec, is_refusal=False)
         said = f"the next tasks of {consent.name} use these settings"
-        return answer.add_consequences(said, consent, spec)
+        return answer.add_consequences(self.site, said, consent, spec)
 
     def keep_draft(self, typed: Typed) -> str:
         self._read_draft(self._read(typed), typed, datetime.now(UTC))

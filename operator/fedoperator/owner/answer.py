@@ -3,6 +3,7 @@
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.site import Site
+from fedoperator.sites.records.audit import decisions, log
 from fedoperator.sites.records.consent import data_terms, specs
 from fedoperator.sites.records.consent.coverage import Consent
 
@@ -26,21 +27,37 @@ def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> 
         merged = spec.replace(accepted_roster=spec.accepted_roster or latest.spec.accepted_roster)
         return merged if spec.allow is None else merged.replace(check=latest.spec.check)
 
+    # This comes first, because the agent may start a task as soon as the answer is saved.
+    said = add_consequences(site, f"{asked.name} {outcome}", asked, spec)
     try:
         site.update(asked.name, answer)
     except OSError as error:
         raise UsageError(_explain_failure(site, asked, error)) from error
-    return add_consequences(f"{asked.name} {outcome}", asked, spec)
+    return said
 
 
-def add_consequences(said: str, old: Consent, spec: ConsentSpec) -> str:
+def add_consequences(site: Site, said: str, old: Consent, spec: ConsentSpec) -> str:
     """Add what happens to earlier work, if `spec` allows a training again or changes its data."""
-    before = old.spec.allow or old.status.allowed
-    if spec.allow is None or before is None or before.training != spec.allow.training:
+    if spec.allow is None or not data_terms.have_changed(old.spec, spec):
         return said
-    if not data_terms.have_changed(old.spec, spec):
+    if not _may_have_worked(site, old, spec.allow.training):
         return said
     return f"{said}\n{data_terms.describe_consequences(spec)}"
+
+
+def _may_have_worked(site: Site, old: Consent, uid: str) -> bool:
+    """After a consent's deletion, only the audit log knows that the training was allowed."""
+    if (before := old.spec.allow or old.status.allowed) is not None:
+        return before.training == uid
+    if site.folder is None:
+        return False
+    try:
+        tasks = (one for one in log.read_entries(site.folder.root) if one["event"] == "task")
+        return any(
+            (one.get("uid"), decisions.name_consent(one)) == (uid, old.name) for one in tasks
+        )
+    except OSError:
+        return True
 
 
 def _explain_failure(site: Site, asked: Consent, error: OSError) -> str:

@@ -177,12 +177,18 @@ def _has_ledgers(root: Path) -> bool:
     return location.is_migrated(root) or (root / "scratch").is_dir()
 
 
+def renew_ledgers(consent: Consent, folder: RunDir | None) -> Consent:
+    """The consent, for display, with what the ledgers in `folder` have spent by now. Its own
+    status is only as recent as the agent's last look at its request."""
+    if folder is not None and _has_ledgers(folder.root):
+        return consent.with_status(ledgers=overview.describe(folder))
+    dated = {name: f"{text} (as of the last task)" for name, text in consent.status.ledgers.items()}
+    return consent.with_status(ledgers=dated)
+
+
 def _describe_ledger(site: Site, consent: Consent) -> str:
     name = consent.spec.give.ledger or DEFAULT_LEDGER
-    if site.folder is not None and _has_ledgers(site.folder.root):
-        return overview.describe(site.folder).get(name, "")
-    spent = consent.status.ledgers.get(name)
-    return "" if spent is None else f"{spent} (as of the last task)"
+    return renew_ledgers(consent, site.folder).status.ledgers.get(name, "")
 
 
 def list_failures(site: Site, consent: Consent) -> Iterator[str]:

@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -15,6 +16,9 @@ from safetensors.numpy import load_file
 from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.api.trainer import TrainerFields
+from fedoperator.owner import answer
+from fedoperator.owner.folder_site import FolderSite
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import state, unsent_guard
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
@@ -24,8 +28,10 @@ from fedoperator.sites.records import storage
 from fedoperator.sites.records.audit import decisions, log
 from fedoperator.sites.records.consent import specs, yaml_file
 from fedtrain import contract
+from tests.support.sites import owner_page
 from tests.support.sites.agent import SCRIPT, Agent, agent, over
 from tests.support.sites.agent_storage import training
+from tests.support.sites.history_player import run_command
 from tests.support.sites.http_proxy import http_proxy
 from tests.support.sites.offers import NOW
 
@@ -52,11 +58,13 @@ def list_files(folder: Path) -> set[str]:
 class Site:
     """The files of a site whose task has ended, but has not been sent."""
 
+    offer = OFFER
+
     def __init__(self, root: Path, *, is_released: bool = False) -> None:
         self.folder, self.file = RunDir(root), root / "consents" / f"{NAME}.yaml"
         self.restart()
-        self.consents.check(OFFER, NOW)
-        self.consents.allow(OFFER)
+        self.consents.check(self.offer, NOW)
+        self.consents.allow(self.offer)
         assert is_released or self.is_admitted()
         self.home = self.folder.scratch("north") / HOME
         self.outputs = storage.output_folder(self.folder, OFFER).parent
@@ -76,7 +84,7 @@ class Site:
         )
 
     def is_admitted(self) -> bool:
-        return unsent_guard.admit(self.agent, OFFER, self.consents.read(NAME)) is None
+        return unsent_guard.admit(self.agent, self.offer, self.consents.read(NAME)) is None
 
     def give(self, **settings: object) -> None:
         spec = self.consents.read(NAME).spec
@@ -127,6 +135,123 @@ def test_a_renewal_and_other_settings_lose_nothing(tmp_path, is_released):
     assert unsent_guard.poll(site.agent) == ""
     assert site.is_admitted()
     assert list_files(site.home) == UNSENT | KEPT
+
+
+@pytest.mark.parametrize("then", ["repaired", "edited", "deleted"])
+def test_a_mistyped_consent_holds_the_work_until_its_terms_are_known(tmp_path, then):
+    site = Site(tmp_path)
+    text = site.file.read_text()
+    site.file.write_text(text.replace("until:", "untl:"))
+    site.restart()
+    assert unsent_guard.poll(site.agent) == ""
+    assert site.consents.check(OFFER, NOW).lacks_consent
+    assert list_files(site.home) == UNSENT | KEPT
+    site.file.write_text(text)
+    if then == "repaired":
+        assert unsent_guard.poll(site.agent) == ""
+        assert site.is_admitted()
+        assert "1/x" in list_files(site.outputs)
+    else:
+        CHANGES[then](site)
+        site.check_discarded()
+
+
+def test_allowing_again_after_a_deletion_says_what_stays(tmp_path):
+    site = Site(tmp_path)
+    site.file.unlink()
+    site.restart()
+    for offer in (OFFER, training(1, uid="another")):
+        site.consents.check(offer, NOW)
+        asked = site.consents.read(NAME)
+        spec = specs.allow_spec(asked, NOW.replace(year=2090))
+        said = answer.save(FolderSite(tmp_path), asked, spec, is_refusal=False)
+        assert ("rnd.state stays" in said) == (offer is OFFER)
+
+
+def test_a_withdrawal_in_an_earlier_round_of_a_released_agent_discards(tmp_path):
+    site = Site(tmp_path, is_released=True)
+    text = site.file.read_text()
+    site.file.unlink()
+    site.restart()
+    site.agent.recorder.record_changes()
+    site.file.write_text(text)
+    with site.agent.recorder.record_task(training(3), site.consents.read(NAME)):
+        pass
+    site.check_discarded()
+
+
+class RecipeSite(Site):
+    """The same for a recipe, whose files the agent can see."""
+
+    def __init__(self, root: Path) -> None:
+        self.data = root / "data"
+        create(self.data, {"a.csv", "b.csv", "test.csv"})
+        command = ["python", "-m", "fedtrain.recipes.sft", "--files=*.csv", "--test-files=test.csv"]
+        variables = [{"name": "DATA", "value": str(self.data)}]
+        trainer = TrainerFields(image="none", command=command, env=variables)
+        self.offer = replace(OFFER, trainer=trainer)
+        super().__init__(root)
+
+    def restart(self) -> None:
+        super().restart()
+        self.agent.is_local = True
+        self.agent.client.run_in_thread = run_now
+
+
+def run_now(function):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function)
+
+
+@pytest.mark.parametrize("change", [Path.unlink, lambda file: file.write_text("Ada")])
+def test_a_recipes_changed_file_discards_only_the_rounds_work(tmp_path, change):
+    site = RecipeSite(tmp_path)
+    change(site.data / "a.csv")
+    site.restart()
+    assert not site.is_admitted()
+    site.restart()
+    assert unsent_guard.poll(site.agent) == ""
+    assert list_files(site.home) == KEPT | {"optimizer/1-1/x", "state/1-1/residual.safetensors"}
+    assert list_files(site.outputs) == {"opening-1/x"}
+    assert site.is_admitted()
+
+
+@pytest.mark.parametrize("is_discarded", [False, True])
+def test_a_withdrawal_after_a_changed_file_discards_the_rest(tmp_path, is_discarded):
+    site = RecipeSite(tmp_path)
+    (site.data / "a.csv").unlink()
+    assert not site.is_admitted()
+    if is_discarded:
+        unsent_guard.poll(site.agent)
+    site.file.unlink()
+    site.check_discarded()
+
+
+def test_only_the_content_of_a_tasks_own_files_counts(tmp_path):
+    site = RecipeSite(tmp_path)
+    update = site.offer
+    scores = replace(update, task=replace(update.task, role=contract.Role.EVALUATE))
+    create(site.data, {"a.csv", "new.csv", "notes.txt"})
+    (site.data / "test.csv").write_text("Ada")
+    site.restart()
+    assert site.is_admitted()
+    site.data.rename(tmp_path / "unmounted")
+    assert not site.is_admitted()
+    (tmp_path / "unmounted").rename(site.data)
+    assert site.is_admitted()
+    site.offer = scores
+    assert not site.is_admitted()
+
+
+def test_a_request_shows_the_ledger_as_it_is_now(tmp_path):
+    site = Site(tmp_path)
+    site.consents.save(NAME, ConsentSpec())
+    (tmp_path / "sent").mkdir()  # or else it would pass for a copy
+    site.consents.check(OFFER, NOW)
+    site.consents.update_status(NAME, ledgers={"default": "Outdated."})
+    page = owner_page.read_text(owner_page.write_file(tmp_path))
+    for text in (page, run_command("consent", NAME, f"--out={tmp_path}")):
+        assert re.search(r"Ledger:?\s+default: (?!Outdated)", text)
 
 
 def test_another_inherited_data_folder_discards(tmp_path, monkeypatch):

@@ -201,8 +201,6 @@ class Player:
             return
         shown = run_command("privacy", "show", f"--out={self._agent.out}")
         page = owner_page.read_text(owner_page.write_file(self._agent.out))
-        # A known fault: a request's row "Ledger" is as old as the agent's last look at it.
-        page = re.sub(r"Ledger default: All trainings together have spent", "", page)
         figures = {
             "the table of privacy show": re.findall(r"(?m)^digits .* (\d+\.\d\d) ", shown),
             "the summary of privacy show": re.findall(r"spent epsilon (\d+\.\d\d)", shown),

@@ -86,7 +86,8 @@ class Describer:
         spec = self.site.add_identity(proposed.replace(give=give))
         kept = earlier.find_kept(consent, spec, last)
         assert spec.allow is not None
-        shown = self.site.add_roster(consent, spec)
+        folder = None if self.root is None else RunDir(self.root)
+        shown = summary.renew_ledgers(self.site.add_roster(consent, spec), folder)
         found = changes.compare(shown, last, None if self.site.on_cluster else self.root, spec)
         rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self.site.on_cluster)
         answer, is_allowed = summary.describe_answer(consent)

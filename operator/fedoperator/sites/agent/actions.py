@@ -124,8 +124,9 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
     record, spec, folder = agent.records[offer.id], consent.spec, agent.folder
     if not agent.requests.can_start(name := f"upload {offer.id}"):
         return
-    record.unrecorded = unsent_guard.admit(agent, offer, consent)
-    if record.unrecorded is not None:
+    obstacle = unsent_guard.admit(agent, offer, consent)
+    record.unrecorded = None if obstacle is unsent_guard.COMPARING else obstacle
+    if obstacle is not None:
         return
     agent.results.record_task(offer, spec.give)
     if (problem := privacy_ledgers.clear_upload(folder, offer, spec.give)) is None:
@@ -143,8 +144,8 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
         record.unrecorded = agent.recorder.record_upload(offer, consent, output)
         record.unrecorded = record.unrecorded or agent.renew_token()
         # The checks above take time, in which the owner may have withdrawn.
-        latest = agent.consents.read_all().get(consent.name) or Consent(name=consent.name)
-        record.unrecorded = record.unrecorded or unsent_guard.admit(agent, offer, latest)
+        latest = agent.consents.read_all().get(consent.name, Consent(name=consent.name))
+        record.unrecorded = record.unrecorded or unsent_guard.check_consent(agent, offer, latest)
     else:
         record.unrecorded = agent.recorder.record_withheld(offer, consent, problem)
     if record.unrecorded is not None:

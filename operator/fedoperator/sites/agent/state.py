@@ -3,6 +3,7 @@
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 
 from fedoperator.api.consent_status import Blocker
@@ -25,6 +26,7 @@ from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.unsent.data_files import Scan
 from fedoperator.sites.agent.unsent.origins import Origin, Worker
 from fedoperator.sites.records import base_cache, storage
 from fedoperator.sites.records.restores import Tokens
@@ -64,6 +66,7 @@ class TaskRecord:
         progress_at: When the task's record of progress was last due, in monotonic seconds.
         line_at: When the last line about its progress was printed, or it first had a record.
         is_long: Whether it has run long enough for such a line.
+        scan: The comparison of a recipe's files for which its start or upload waits.
         last_read: Its last record and when that was new, by whether it is the owner's.
     """
 
@@ -79,6 +82,7 @@ class TaskRecord:
     line_at: float | None = None
     is_long: bool = False
     probe: ProbeRun | None = None
+    scan: Future[Scan] | None = None
     last_read: dict[bool, tuple[ProgressRecord, float]] = field(default_factory=dict)
 
 

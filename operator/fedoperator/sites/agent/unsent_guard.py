@@ -4,13 +4,19 @@ An origin becomes void first, and valid again only after the processes have ende
 gone and the audit log says so. Each step can be repeated, so the agent may be killed at any point.
 """
 
+import time
+from concurrent import futures
+from functools import partial
+
 from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import AttemptKey, Problem
 from fedoperator.sites.agent.ledger.copies import QUEUED
 from fedoperator.sites.agent.state import Agent
-from fedoperator.sites.agent.unsent import leftovers, origins
+from fedoperator.sites.agent.steps import CONSENT_MISSING
+from fedoperator.sites.agent.unsent import data_files, leftovers, origins
 from fedoperator.sites.agent.unsent.origins import Origin, Worker
 from fedoperator.sites.records.audit import decisions, log
 from fedoperator.sites.records.consent import data_terms
@@ -21,15 +27,21 @@ from fedtrain.contract import Role
 _DISCARDING = Problem(
     reason=QUEUED, message="the work from before your withdrawal or change is being discarded"
 )
+COMPARING = Problem(reason=QUEUED, message="the data files are being checked for changes")
+_INVALID = Problem(reason=CONSENT_MISSING, message=decisions.INVALID)
+_SCAN_WAIT, _SCAN_LIFETIME = 1.0, 10.0
+"""Seconds for which the agent stands still for a scan of data files, and trusts its result."""
 
 
-def compare(origin: Origin, spec: ConsentSpec, revision: Revision) -> Origin:
-    """The origin after the agent has seen a consent."""
-    if origin.is_void or origin.fingerprint is None:
+def compare(origin: Origin, spec: ConsentSpec | None, revision: Revision) -> Origin:
+    """The origin after the agent has seen a consent. None is an invalid one, which allows nothing,
+    but whose terms are unknown until it is repaired."""
+    if (origin.is_void and not origin.keeps_state) or origin.fingerprint is None:
         return origin
     # Of two edits that the agent has not seen apart, the first may have been a withdrawal.
     has_seen_all = revision.other_edits - origin.other_edits in (0, 1)
-    if has_seen_all and origin.fingerprint == data_terms.compute_fingerprint(spec, revision):
+    is_same = spec is None or origin.fingerprint == data_terms.compute_fingerprint(spec, revision)
+    if has_seen_all and is_same:
         return origin.replace(other_edits=revision.other_edits)
     return origin.void()
 
@@ -44,15 +56,22 @@ def poll(agent: Agent) -> str:
     consents, fault = agent.consents.read_all(), ""
     for worker in list(known):
         try:
-            _follow(agent, worker, consents.get(worker.consent))
+            _follow(agent, worker, consents.get(worker.consent, Consent(name=worker.consent)))
         except OSError as error:
             fault = f"{worker.consent} waits until its unsent work is discarded: {error}"
     return fault
 
 
 def admit(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:
-    """Bind a task to the consent under which it is about to start or be sent, or return why it
-    must wait. A key holder's opening is not computed from the data."""
+    """Bind a task to the consent and files with which it is about to start or be sent, or return
+    why it must wait."""
+    return check_consent(agent, offer, consent) or _check_files(agent, offer, consent)
+
+
+def check_consent(agent: Agent, offer: Offer, consent: Consent | None) -> Problem | None:
+    """The quick part of `admit`. A key holder's opening is not computed from the data."""
+    if consent is None:
+        return _INVALID
     if offer.task.role is Role.OPEN:
         return None
     worker = Worker.from_offer(offer)
@@ -79,12 +98,42 @@ def is_void(agent: Agent, offer: Offer) -> bool:
     return origin is not None and origin.is_void and offer.task.role is not Role.OPEN
 
 
+def _check_files(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:
+    """An agent on a cluster cannot see the data, and only a recipe's command names its files."""
+    task, record, root = offer.task, agent.records[offer.id], agent.folder.root
+    if not agent.is_local or task.probe or task.role in (Role.INIT, Role.OPEN):
+        return None
+    command, folder = RecipeCommand.parse(offer.trainer), data_files.find_folder(consent)
+    if command is None or folder is None:
+        return None
+    worker = Worker.from_offer(offer)
+    if record.scan is None:
+        scan = partial(data_files.scan, root, worker, folder, command, task.role)
+        record.scan = agent.client.run_in_thread(scan)
+        futures.wait([record.scan], _SCAN_WAIT)
+    if not record.scan.done():
+        return COMPARING
+    ended, record.scan = record.scan, None
+    try:
+        found = ended.result()
+        if time.monotonic() - found.ended_at > _SCAN_LIFETIME:
+            return COMPARING
+        if found.has_changed:
+            _store(agent, worker, _load(agent)[worker].replace(is_void=True, keeps_state=True))
+            return _DISCARDING
+        data_files.record(root, worker, found)
+    except OSError as error:
+        return Problem(reason=SITE_DISK_FAILED, message=f"cannot check the data files: {error}")
+    return None
+
+
 def _follow(agent: Agent, worker: Worker, consent: Consent | None) -> None:
     origin = _load(agent)[worker]
     if origin.fingerprint is None and not origin.is_void:
         return
+    spec = None if consent is None else consent.spec
     consent = consent or Consent(name=worker.consent)
-    origin = compare(origin, consent.spec, agent.consents.read_revision(consent))
+    origin = compare(origin, spec, agent.consents.read_revision(consent))
     if origin.initial_attempts and _has_initial_model(agent, worker):
         origin = origin.replace(initial_attempts=())
     try:
@@ -94,6 +143,14 @@ def _follow(agent: Agent, worker: Worker, consent: Consent | None) -> None:
     if not has_ended:
         return
     leftovers.remove(agent.folder, worker, origin)
+    data_files.forget(agent.folder.root, worker)
+    if origin.keeps_state:
+        entry = worker._asdict() | {"reason": decisions.FILES_CHANGED}
+        log.append(agent.folder.root, decisions.DISCARDED, entry)
+        agent.log(f"{worker.consent}: {decisions.FILES_CHANGED}, so its round starts over")
+        # The fingerprint stays, because a later withdrawal must still discard the state.
+        _store(agent, worker, origin.replace(is_void=False, keeps_state=False))
+        return
     allow = consent.spec.allow
     answered = consent.spec.refuse if allow is None else allow.training
     if answered in (None, worker.uid):  # otherwise a later training has taken over the name
@@ -122,7 +179,7 @@ def _stop_work(agent: Agent, worker: Worker) -> bool:
             agent.transfers.cancel_upload(name)
             is_busy |= agent.requests.is_pending(f"upload {name}")
             record = agent.records[name]
-            record.problem = record.unrecorded = record.probe = None
+            record.problem = record.unrecorded = record.probe = record.scan = None
     for name, workload in list(agent.runner.statuses().items()):
         is_reported = workload.finished and agent.tasks is not None and name not in open_offers
         if is_reported or not _belongs_to(worker, name, workload.key):

@@ -3,7 +3,8 @@
 import json
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,26 @@ _SETTLING_NS = 2_000_000_000
 
 ReportProgress = Callable[[int, int], None]
 """Takes how much is done, and an estimate of all."""
+
+
+@dataclass(frozen=True, slots=True)
+class HashedFiles:
+    """An earlier result of `hash_files`, with its arguments."""
+
+    folder: Path
+    digests: Mapping[str, str]
+    notes: Path
+
+    def have_changed(self) -> bool:
+        """Whether a file is gone or has other content. Raises OSError if that is unknown."""
+        if not self.digests:
+            return False
+        if not all((self.folder / name).is_file() for name in self.digests):
+            if not os.listdir(self.folder):
+                raise OSError(f"{self.folder} is empty; mount it, or put the data there")
+            return True
+        self.notes.parent.mkdir(parents=True, exist_ok=True)  # an owner may delete a cache
+        return hash_files(self.folder, list(self.digests), self.notes) != self.digests
 
 
 def hash_files(

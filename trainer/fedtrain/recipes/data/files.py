@@ -73,6 +73,19 @@ def find_files(
     return sorted(names)
 
 
+def list_readable(folder: Path, patterns: Iterable[str]) -> set[str]:
+    """The files that any recipe could read by `patterns`, or none if it would report an error."""
+    try:
+        names = find_files(
+            folder, patterns, "", set(Layout), skips_images=True, warn=lambda _: None
+        )
+    except (DataError, OSError):
+        return set()
+    return {
+        name for name in names if (folder / name).is_file() and os.access(folder / name, os.R_OK)
+    }
+
+
 def is_ignored(name: str) -> bool:
     """Tell hidden files, Office's lock files and what systems leave in folders from data."""
     return name.startswith((".", "~$")) or name.lower() in IGNORED_NAMES

@@ -18,7 +18,7 @@ from fedtrain.log import log
 from fedtrain.recipes.data.cache import PiecedDataset, TokenDataset, open_entries
 from fedtrain.recipes.data.copies import describe_copies
 from fedtrain.recipes.data.encoding import Encoder
-from fedtrain.recipes.data.file_digests import ALGORITHM, hash_files
+from fedtrain.recipes.data.file_digests import ALGORITHM, HashedFiles, hash_files
 from fedtrain.recipes.data.files import find_files
 from fedtrain.recipes.data.named_images import NamedImages, hash_named_images
 from fedtrain.recipes.data.options import DataOptions
@@ -37,6 +37,7 @@ class Split:
 
     Attributes:
         files: The data files from which the records were read.
+        hashed: The digests of all of them, to notice a later change.
         stems: Where the pieces are in the cache.
         has_columns: As in `Tally`.
         lacks_images: Whether the recipe reads images, but no record of the files has one.
@@ -45,6 +46,7 @@ class Split:
     records: TokenDataset
     skipped: int
     files: TrainedFiles = field(compare=False)
+    hashed: HashedFiles = field(compare=False)
     stems: Sequence[Path] = field(compare=False)
     has_columns: bool = field(compare=False)
     lacks_images: bool = field(compare=False)
@@ -147,12 +149,13 @@ def _prepare(
             groups = group_files(folder, names, is_single=tokenizing.needs_single_pass)
 
         digests: dict[str, str] = {}
+        hashed = HashedFiles(folder, digests, home / "digests.json")
         images: NamedImages | None = None
 
         def name_entries() -> list[str]:
             nonlocal images
             with _reading(folder):
-                digests.update(hash_files(folder, names, home / "digests.json"))
+                digests.update(hash_files(folder, names, hashed.notes))
                 by_key = {_name_entry(settings, group.names, digests): group for group in groups}
                 if reads_images:
                     images = hash_named_images(tokenizing, by_key, home, tracker.report)
@@ -172,7 +175,7 @@ def _prepare(
         read = TrainedFiles.from_files(
             _list_files(folder, groups, digests), images.digest if images else None
         )
-        kept, held = (_open_split(pieces, name, report, read) for name in ("kept", "held"))
+        kept, held = (_open_split(pieces, name, report, read, hashed) for name in ("kept", "held"))
         return kept, held
 
     is_first_rank = os.environ.get("RANK", "0") == "0"
@@ -226,7 +229,11 @@ def _list_files(
 
 
 def _open_split(
-    pieces: Mapping[Path, Mapping[str, int]], name: str, report: Report, files: TrainedFiles
+    pieces: Mapping[Path, Mapping[str, int]],
+    name: str,
+    report: Report,
+    files: TrainedFiles,
+    hashed: HashedFiles,
 ) -> Split:
     total, stems = report.total, [piece / name for piece in pieces]
     if len(stems) == 1:
@@ -235,4 +242,4 @@ def _open_split(
         records = PiecedDataset(stems, [stored[name] for stored in pieces.values()])
     records.longest = total.longest if name == "kept" else None
     skipped = total.counts.skipped.total()
-    return Split(records, skipped, files, stems, total.has_columns, report.lacks_images)
+    return Split(records, skipped, files, hashed, stems, total.has_columns, report.lacks_images)

@@ -61,6 +61,15 @@ class OwnRecords:
                 self._prepared[split] = self._recipe.prepare_records(split.records)
         return self._prepared[split]
 
+    def find_change(self, *, with_tests: bool) -> str | None:
+        """Why the records that were read earlier may no longer be used, if so."""
+        used = [one for pair in self._splits.values() for one in (pair if with_tests else pair[:1])]
+        try:
+            has_changed = any(split.hashed.have_changed() for split in used if split is not None)
+        except OSError:  # its text may name a file, and the next process reports it properly
+            return "the data files can no longer be read"
+        return "the data files have changed" if has_changed else None
+
     def compute_fingerprint(self, split: Split) -> str:
         """A digest of a split's files, and of the settings that make records and people of them."""
         settings = self._recipe.settings

@@ -7,7 +7,7 @@ from typing import Any
 import fedtrain
 from fedtrain.contract import NO_IMAGES, Role
 from fedtrain.distributed.collective import get_rank
-from fedtrain.errors import ContractError, DataError
+from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.participant import alone_baseline
 from fedtrain.participant.round import Round, bind_checkpoints
 from fedtrain.recipes.data import Split
@@ -35,6 +35,7 @@ class Tasks(ABC):
         if recipe.settings.evaluate_only or not recipe.settings.files:
             message = "the command allows only an evaluation; to train, set recipe.data.files"
             raise ContractError("BadRecipe", f"{message}, and spec.rounds to 1 or more")
+        self._check_files(with_tests=False)
         split = self._begin_round(rnd)
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.
         settings = recipe.settings.with_parameters(rnd.parameters)
@@ -50,6 +51,7 @@ class Tasks(ABC):
         self._train_round(rnd, split, settings)
 
     def evaluate(self, _: Any) -> dict[str, Any]:
+        self._check_files(with_tests=True)
         tests = self._records.read_tests()
         if tests is None:
             message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
@@ -58,6 +60,12 @@ class Tasks(ABC):
         for line in self._recipe.scorer.take_warnings():
             self._records.warn(line)
         return metrics
+
+    def _check_files(self, *, with_tests: bool) -> None:
+        """End a process whose records are outdated, and with it all that it has made of them."""
+        own = self._records.find_change(with_tests=with_tests) if get_rank() == 0 else None
+        if change := self._runner.ranks.gather(own)[0]:
+            raise TryAgain("StateUnreadable", f"{change}, so a new process must read them")
 
     def _train_round(self, rnd: Round, split: Split, settings: Settings) -> None:
         self.loop.train_round(rnd, self._records.prepare(split), settings)

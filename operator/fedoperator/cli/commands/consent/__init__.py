@@ -138,7 +138,7 @@ def add_resource_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from fedoperator.owner import answer, choices
+    from fedoperator.owner import answer, choices, summary
     from fedoperator.sites.records.consent import comparison, earlier, prompt, specs
 
     site = site_flags.open_for_answer(options)
@@ -150,7 +150,7 @@ def run(options: argparse.Namespace) -> int:
         proposed = prompt.propose_spec(consent, last, until)
         wanted = choices.apply(consent, proposed, read_choices(options), on_cluster=site.on_cluster)
         wanted = site.add_identity(wanted)
-        shown = site.add_roster(consent, wanted)
+        shown = summary.renew_ledgers(site.add_roster(consent, wanted), site.folder)
         try:
             agreed = prompt.ask(
                 shown,

@@ -2,5 +2,6 @@
 
 `origins` records under which fingerprint a participant works, before its first task starts.
 The agent's `unsent_guard` lets a task start or an output leave only under it, or else discards.
-`leftovers` says which files that deletes, and `sweep` deletes those on a scratch claim.
+`data_files` notices that a recipe's files have changed, which discards only the round's work.
+`leftovers` says which files a discard deletes, and `sweep` deletes those on a scratch claim.
 """

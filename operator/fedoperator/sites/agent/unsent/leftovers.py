@@ -14,13 +14,8 @@ from fedoperator.sites.records import nofollow
 from fedtrain import contract
 from fedtrain.contract import Exit, Role
 
-ON_SCRATCH = (
-    "midround",
-    "optimizer",
-    "state/*/residual.safetensors",
-    f"{contract.ALONE_LABEL}*",
-    contract.LOCAL_ONLY_FOLDER,
-)
+_OF_ROUND = ("midround", f"{contract.ALONE_LABEL}*", contract.LOCAL_ONLY_FOLDER)
+ON_SCRATCH = (*_OF_ROUND, "optimizer", "state/*/residual.safetensors")
 """Where all versions of the library keep such work, in a participant's folder on its scratch."""
 
 
@@ -39,7 +34,7 @@ def remove(folder: RunDir, worker: Worker, origin: Origin) -> None:
         for for_owner in (False, True):
             progress = contract.progress_file(role, for_owner=for_owner)
             nofollow.remove(folder.exchange, training / "updates" / participant / progress)
-    for pattern in ON_SCRATCH:
+    for pattern in _OF_ROUND if origin.keeps_state else ON_SCRATCH:
         for path in sweep.find(scratch / name / participant, pattern):
             _remove(scratch, path)
 

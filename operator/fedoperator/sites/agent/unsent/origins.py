@@ -40,6 +40,7 @@ class Origin(StatusModel):
         other_edits: As in the `Revision` that the agent has seen last.
         initial_attempts: Those that may have left an initial model that no gateway has confirmed.
         is_void: Whether the work has to be discarded. Nothing starts or leaves until it is.
+        keeps_state: Whether that spares the state between rounds, as only files have changed.
         discard: A random name for the last discard, by which a pod knows whether to sweep.
     """
 
@@ -47,16 +48,17 @@ class Origin(StatusModel):
     other_edits: int = 0
     initial_attempts: tuple[int, ...] = ()
     is_void: bool = False
+    keeps_state: bool = False
     discard: str | None = None
 
     def void(self) -> Self:
-        return self.replace(is_void=True, discard=secrets.token_hex(8))
+        return self.replace(is_void=True, keeps_state=False, discard=secrets.token_hex(8))
 
 
 def read(root: Path, worker: Worker) -> Origin:
     """A damaged record vouches for nothing. Raises OSError."""
     try:
-        return Origin.model_validate_json(_locate(root, worker).read_bytes())
+        return Origin.model_validate_json(locate(root, worker).read_bytes())
     except FileNotFoundError:
         return Origin()
     except ValueError:
@@ -77,13 +79,14 @@ def write(root: Path, worker: Worker, origin: Origin) -> None:
     """Raises OSError."""
     (root / _FOLDER).mkdir(exist_ok=True)
     files.sync_directory(root)
-    files.write_atomic(_locate(root, worker), origin.model_dump_json(by_alias=True), durable=True)
+    files.write_atomic(locate(root, worker), origin.model_dump_json(by_alias=True), durable=True)
 
 
 def reconstruct(entries: Iterable[Entry]) -> dict[Worker, Origin]:
     """What the audit log says about the work of agents before 0.8.0, which kept no origins.
 
-    They resumed whatever they found, so a change spoils all attempts at its round.
+    They resumed whatever they found, so a change spoils all attempts at its round, and through the
+    residual and the optimizer's state all later rounds.
     """
     found: dict[Worker, Origin] = {}
     rounds: dict[Worker, int] = {}
@@ -92,7 +95,8 @@ def reconstruct(entries: Iterable[Entry]) -> dict[Worker, Origin]:
         if entry["event"] == "task" and entry.get("role") != "Open":
             number = uploads.read_count(entry, "round")
             if number > rounds.get(worker, -1):
-                rounds[worker], found[worker] = number, Origin()
+                rounds[worker] = number
+                found[worker] = found.get(worker, Origin()).replace(initial_attempts=())
             if entry.get("role") == "Init":
                 attempts = (*found[worker].initial_attempts, uploads.read_count(entry, "attempt"))
                 found[worker] = found[worker].replace(initial_attempts=attempts)
@@ -107,5 +111,5 @@ def _ends_terms(entry: Entry) -> bool:
     return entry["event"] in decisions.EVENTS
 
 
-def _locate(root: Path, worker: Worker) -> Path:
-    return root / _FOLDER / f"{'.'.join(worker)}.json"
+def locate(root: Path, worker: Worker, suffix: str = "json") -> Path:
+    return root / _FOLDER / f"{'.'.join(worker)}.{suffix}"

@@ -21,6 +21,8 @@ EVENTS = frozenset({GIVEN, CHANGED, WITHDRAWN, REFUSED})
 JOINED, ROSTER, RESTORED = "site joined", "roster accepted", "restore noticed"
 
 DISCARDED = "work discarded"
+FILES_CHANGED = "the data files have changed"
+"""The reason of a discard that spares the state between rounds."""
 
 DELETED, INVALID = "the consent was deleted or emptied", "the consent is invalid"
 """Reasons why a consent no longer has an answer."""

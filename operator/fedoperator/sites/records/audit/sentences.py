@@ -239,9 +239,11 @@ _SENTENCES: Mapping[str, Callable[[Entry], str]] = {
         "The gateway had heard of something that this log lacks, as after a restore from a backup. "
         "All work waits until you answer again."
     ),
-    decisions.DISCARDED: lambda _: (
-        "Discarded all work that had not been sent when your consent ended or its data changed. "
-        "None of it will be resumed or sent."
+    decisions.DISCARDED: lambda entry: (
+        "Discarded the round's unsent work, because the data files had changed."
+        if entry.get("reason") == decisions.FILES_CHANGED
+        else "Discarded all work that had not been sent when your consent ended or its data "
+        "changed. None of it will be resumed or sent."
     ),
     decisions.GIVEN: _describe_consent,
     decisions.CHANGED: _describe_consent,
