@@ -25,7 +25,7 @@ from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.unsent import leftovers, origins
 from fedoperator.sites.records import storage
-from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.audit import decisions, log, uploads
 from fedoperator.sites.records.consent import specs, yaml_file
 from fedtrain import contract
 from tests.support.sites import owner_page
@@ -168,6 +168,63 @@ def test_allowing_again_after_a_deletion_says_what_stays(tmp_path):
         assert ("rnd.state stays" in said) == (offer is OFFER)
 
 
+def test_the_command_prints_what_stays_on_lines_of_its_own(tmp_path):
+    Site(tmp_path)
+    (tmp_path / "sent").mkdir()  # or else it would pass for a copy
+    run_command("consent", NAME, f"--out={tmp_path}", "--refuse")
+    said = run_command("consent", NAME, f"--out={tmp_path}")
+    _, *warning = said.rpartition("is allowed until")[2].splitlines()
+    assert "rnd.state stays" in "\n".join(warning)
+    assert max(map(len, warning)) <= 100
+
+
+def record_result(site: Site, **other: object) -> None:
+    entry = WORKER._asdict() | {"role": "Train", "round": 2, "attempt": 1} | other
+    log.append(site.folder.root, uploads.EVENT, entry)
+
+
+def lose_result(site: Site) -> None:
+    record_result(site)
+    file = site.folder.root / log.FOLDER / log.LOG_FILE
+    file.write_bytes(file.read_bytes()[:-10])
+
+
+@pytest.mark.parametrize("where", ["connected", "offline", "claim"])
+@pytest.mark.parametrize(
+    ("then", "is_kept"),
+    [
+        (lambda site: record_result(site, role="Evaluate"), False),
+        (lambda site: record_result(site, participant="south"), False),
+        (lambda site: record_result(site, attempt=2), False),
+        (record_result, True),
+        (lose_result, True),
+    ],
+)
+def test_an_attempts_state_is_discarded_unless_its_upload_began(tmp_path, where, then, is_kept):
+    site, saved = Site(tmp_path), {"state/2-1/state.json", "state/2-1/layers.safetensors"}
+    home = tmp_path / "claim" / HOME if where == "claim" else site.home
+    create(home, KEPT | saved)
+    then(site)
+    site.withdraw_and_allow()
+    site.agent.tasks = {} if where == "connected" else None
+    assert unsent_guard.poll(site.agent) == ""
+    if where == "offline":
+        assert site.is_admitted()
+    elif where == "claim":
+        assert run_pod(tmp_path / "claim", "a", tmp_path).stdout == b"ran\n"
+    assert list_files(home) == (KEPT | saved if is_kept else KEPT)
+
+
+def test_a_restored_site_keeps_a_state_that_it_may_have_sent_after_the_backup(tmp_path):
+    site = Site(tmp_path)
+    create(site.home, {"state/2-1/state.json"})
+    site.withdraw_and_allow()
+    assert unsent_guard.poll(site.agent) == ""
+    log.append(tmp_path, decisions.RESTORED, {})
+    assert site.is_admitted()
+    assert "state/2-1/state.json" in list_files(site.home)
+
+
 def test_a_withdrawal_in_an_earlier_round_of_a_released_agent_discards(tmp_path):
     site = Site(tmp_path, is_released=True)
     text = site.file.read_text()
@@ -304,8 +361,11 @@ def test_writing_a_status_does_not_bring_a_deleted_consent_back(tmp_path, monkey
     assert site.consents.read(NAME).spec == ConsentSpec()
 
 
-def run_pod(scratch: Path, discard: str) -> subprocess.CompletedProcess[bytes]:
-    words = leftovers.build_sweep(WORKER, discard, str(scratch), str(scratch / "report"))
+def run_pod(
+    scratch: Path, discard: str, root: Path | None = None
+) -> subprocess.CompletedProcess[bytes]:
+    report = str(scratch / "report")
+    words = leftovers.build_sweep(root or scratch, WORKER, discard, str(scratch), report)
     assert "$" not in "".join(words)  # Kubernetes would expand it
     command = [sys.executable, "-S", *words[1:], "echo", "ran"]  # -S: without any fedtrain
     return subprocess.run(command, capture_output=True, timeout=60)

@@ -81,13 +81,16 @@ def check_consent(agent: Agent, offer: Offer, consent: Consent | None) -> Proble
         if origin.is_void:
             _store(agent, worker, origin)
             return _DISCARDING
+        starts_again = origin.discard is not None and origin.fingerprint is None
+        if starts_again:
+            leftovers.remove_states(agent.folder, worker)
         attempts = {*origin.initial_attempts, offer.task.attempt}
         unconfirmed = tuple(sorted(attempts)) if offer.task.role is Role.INIT else ()
         bound = _bind(origin, consent.spec, revision)
         _store(agent, worker, bound.replace(initial_attempts=unconfirmed))
     except OSError as error:
         return Problem(reason=SITE_DISK_FAILED, message=str(error))
-    if origin.discard and origin.fingerprint is None:
+    if starts_again:
         agent.log(f"{consent.name} starts again. {data_terms.describe_consequences(consent.spec)}")
     return None
 
@@ -143,6 +146,9 @@ def _follow(agent: Agent, worker: Worker, consent: Consent | None) -> None:
     if not has_ended:
         return
     leftovers.remove(agent.folder, worker, origin)
+    # Changed files are only noticed for an offer, so the gateway has answered in both cases.
+    if agent.tasks is not None or origin.keeps_state:  # otherwise `check_consent` does it
+        leftovers.remove_states(agent.folder, worker)
     data_files.forget(agent.folder.root, worker)
     if origin.keeps_state:
         entry = worker._asdict() | {"reason": decisions.FILES_CHANGED}

@@ -2,6 +2,7 @@
 
 import argparse
 import functools
+import textwrap
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -167,7 +168,10 @@ def run(options: argparse.Namespace) -> int:
                 "no answer received, so nothing was saved; run this in a terminal"
             ) from error
         spec = agreed or specs.decline_spec(consent)
-    print(escape.line(answer.save(site, consent, spec, is_refusal=options.refuse)))
+    outcome, *warnings = answer.save(site, consent, spec, is_refusal=options.refuse).split("\n")
+    print(escape.line(outcome))
+    for warning in warnings:
+        print(textwrap.fill(escape.line(warning), 100))
     return 0
 
 

@@ -197,7 +197,7 @@ class JobHost(JobRunner, Host):
 
     def _build_sweep(self, worker: Worker) -> list[str]:
         discard = origins.read(self._folder.root, worker).discard
-        return [] if discard is None else leftovers.build_sweep(worker, discard)
+        return [] if discard is None else leftovers.build_sweep(self._folder.root, worker, discard)
 
     def record(self, outcome: WorkloadStatus) -> None:
         (self._folder.children / outcome.name).mkdir(exist_ok=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.common import files
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.unsent import sweep
+from fedoperator.sites.agent.unsent import origins, sweep
 from fedoperator.sites.agent.unsent.origins import Origin, Worker
 from fedoperator.sites.records import nofollow
 from fedtrain import contract
@@ -39,19 +39,40 @@ def remove(folder: RunDir, worker: Worker, origin: Origin) -> None:
             _remove(scratch, path)
 
 
+def remove_states(folder: RunDir, worker: Worker) -> None:
+    """Delete the state of the attempts that were never sent. Raises OSError.
+
+    Call this only after the gateway has answered, because the audit log may be a restored one.
+    """
+    scratch = folder.scratch(worker.participant)
+    home = scratch / contract.training_folder(worker.training, worker.uid) / worker.participant
+    for pattern in _list_unsent_states(folder.root, worker):
+        for path in sweep.find(home, pattern):
+            _remove(scratch, path)
+
+
 def build_sweep(
-    worker: Worker, discard: str, scratch: str = SCRATCH_PATH, report: str = "/dev/termination-log"
+    root: Path,
+    worker: Worker,
+    discard: str,
+    scratch: str = SCRATCH_PATH,
+    report: str = "/dev/termination-log",
 ) -> list[str]:
     """The words to put before a pod's command, so that it finds no discarded work on its claim."""
     name = contract.training_folder(worker.training, worker.uid)
     order = {
         "home": f"{scratch}/{name}/{worker.participant}",
-        "patterns": ON_SCRATCH,
+        "patterns": [*ON_SCRATCH, *_list_unsent_states(root, worker)],
         "mark": f"{scratch}/.discarded-{discard}",
         "report": report,
         "exit": int(Exit.DATA),
     }
     return ["python", "-I", "-c", inspect.getsource(sweep), json.dumps(order)]
+
+
+def _list_unsent_states(root: Path, worker: Worker) -> list[str]:
+    attempts = origins.list_unsent_attempts(root, worker)
+    return [f"state/{number}-{attempt}" for number, attempt in attempts]
 
 
 def _remove(root: Path, path: Path) -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple, Self
 from fedoperator.api.base import StatusModel
 from fedoperator.common import files
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.records.audit import decisions, uploads
+from fedoperator.sites.records.audit import decisions, log, uploads
 from fedoperator.sites.records.audit.log import Entry
 from fedoperator.sites.records.consent import data_terms
 
@@ -26,6 +26,10 @@ class Worker(NamedTuple):
     @classmethod
     def from_offer(cls, offer: Offer) -> Self:
         return cls(offer.task.uid, offer.task.training, offer.task.participant)
+
+    @classmethod
+    def from_entry(cls, entry: Entry) -> Self:
+        return cls(*(str(entry.get(name)) for name in cls._fields))
 
     @property
     def consent(self) -> str:
@@ -91,7 +95,7 @@ def reconstruct(entries: Iterable[Entry]) -> dict[Worker, Origin]:
     found: dict[Worker, Origin] = {}
     rounds: dict[Worker, int] = {}
     for entry in entries:
-        worker = Worker(*(str(entry.get(name)) for name in Worker._fields))
+        worker = Worker.from_entry(entry)
         if entry["event"] == "task" and entry.get("role") != "Open":
             number = uploads.read_count(entry, "round")
             if number > rounds.get(worker, -1):
@@ -103,6 +107,30 @@ def reconstruct(entries: Iterable[Entry]) -> dict[Worker, Origin]:
         elif worker in found and _ends_terms(entry):
             found[worker] = found[worker].void()
     return found
+
+
+def list_unsent_attempts(root: Path, worker: Worker) -> list[uploads.Attempt]:
+    """The attempts at a round that the audit log shows to have started, but never to have left.
+
+    A result is recorded before its upload begins. Where the log has lost entries, any earlier
+    attempt may have been accepted. Raises OSError.
+    """
+    started: set[uploads.Attempt] = set()
+    maybe_sent: set[uploads.Attempt] = set()
+    head, last = log.read_head(root), 0
+    for entry in log.read_entries(root):
+        if entry["number"] != last + 1 or entry["event"] in (decisions.RESTORED, log.MISMATCH):
+            maybe_sent |= started
+        last = entry["number"]
+        if entry.get("role") != "Train" or Worker.from_entry(entry) != worker:
+            continue
+        attempt = uploads.read_count(entry, "round"), uploads.read_count(entry, "attempt")
+        if entry["event"] == "task":
+            started.add(attempt)
+        elif entry["event"] == uploads.EVENT:
+            maybe_sent.add(attempt)
+    has_lost_end = last < head.number
+    return [] if has_lost_end else sorted(started - maybe_sent)
 
 
 def _ends_terms(entry: Entry) -> bool:
