@@ -425,7 +425,7 @@ def test_a_checkpoint_on_a_scratch_claim_is_not_resumed_after_a_withdrawal(hospi
     wait_until("it has a checkpoint", lambda: "was saved" in hospital(*logs)[1], pause=2)
 
     fedtrain(hospital.kubeconfig, *answer, "--refuse")
-    assert "rnd.state stays" in fedtrain(hospital.kubeconfig, *answer, typed="y\n")
+    assert "already sent stays" in fedtrain(hospital.kubeconfig, *answer, typed="y\n")
     wait_until("the training has succeeded", lambda: status_of("undone")["phase"] == "Succeeded")
     logged = fedtrain(hospital.kubeconfig, "site", "log", "-n", SITE)
     assert re.search(r"work discarded +undone\.hospital-a", logged), logged

@@ -3,8 +3,8 @@
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.site import Site
-from fedoperator.sites.records.audit import decisions, log
-from fedoperator.sites.records.consent import data_terms, specs
+from fedoperator.sites.records import consequences
+from fedoperator.sites.records.consent import specs
 from fedoperator.sites.records.consent.coverage import Consent
 
 
@@ -37,27 +37,14 @@ def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> 
 
 
 def add_consequences(site: Site, said: str, old: Consent, spec: ConsentSpec) -> str:
-    """Add what happens to earlier work, if `spec` allows a training again or changes its data."""
-    if spec.allow is None or not data_terms.have_changed(old.spec, spec):
-        return said
-    if not _may_have_worked(site, old, spec.allow.training):
-        return said
-    return f"{said}\n{data_terms.describe_consequences(spec)}"
+    """Add a line on what happens to earlier work, if `spec` affects any."""
+    return "\n".join(filter(None, [said, describe_consequences(site, old, spec)]))
 
 
-def _may_have_worked(site: Site, old: Consent, uid: str) -> bool:
-    """After a consent's deletion, only the audit log knows that the training was allowed."""
-    if (before := old.spec.allow or old.status.allowed) is not None:
-        return before.training == uid
-    if site.folder is None:
-        return False
-    try:
-        tasks = (one for one in log.read_entries(site.folder.root) if one["event"] == "task")
-        return any(
-            (one.get("uid"), decisions.name_consent(one)) == (uid, old.name) for one in tasks
-        )
-    except OSError:
-        return True
+def describe_consequences(site: Site, old: Consent, spec: ConsentSpec) -> str:
+    if spec.allow is None and old.spec.allow is not None:
+        return consequences.DISCARD if old.spec.allow.training == spec.refuse else ""
+    return consequences.describe_change(site.folder.root if site.folder else None, old, spec)
 
 
 def _explain_failure(site: Site, asked: Consent, error: OSError) -> str:

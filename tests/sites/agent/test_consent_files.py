@@ -284,7 +284,7 @@ def test_the_command_refuses_without_a_question(
     consents.check(an_offer(), NOW)
     consents.allow(an_offer())
     assert consent(consents, "--refuse") == 0
-    assert capsys.readouterr().out == f"{NAME} is refused\n"
+    assert capsys.readouterr().out.startswith(f"{NAME} is refused\nWork that has not been sent is")
     assert why_no_consent(consents.check(an_offer(), NOW)) == [
         "the data owner has refused this training"
     ]

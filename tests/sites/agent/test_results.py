@@ -545,11 +545,28 @@ def test_caveats_are_counts_and_the_sites_own_scores_of_the_result(site: Site, i
     page = owner_page.read_text(owner_page.write_file(site.folder.root))
     for text in ("\n".join(site.said), (site.result / "README.md").read_text(), page):
         assert "not scored by 2 evaluators and has no update from 1 participant" in text
-        assert ("worse than the initial model: loss 0.25 against" in text) == (initial < 0.25)
+        fall = "higher loss than the initial model: 0.25 against 0.125, which was not tested"
+        assert (fall in text) == ("than the initial model" in text) == (initial < 0.25)
     # This is what an export says, which may be passed on.
     exported = str(final_models.read_result(site.result).origin.to_facts())
     assert "2 evaluators" in exported
-    assert "worse" not in exported
+    assert "initial model" not in exported
+
+
+@pytest.mark.parametrize("first", ["wrong", "right", ""])
+def test_no_view_compares_scores_across_a_change_of_the_data(site: Site, first: str) -> None:
+    model = replace(site.model, digest=f"sha256:{0:064}")
+    initial = replace(site.offer, task=replace(site.offer.task, round=0, model=model))
+    for offer, loss, test_data in ((initial, 0.125, first), (site.offer, 0.25, "right")):
+        site.write_receipt(offer, loss=loss)
+        site.keeper.record_task(offer, site.spec.give, test_data)
+        site.restart()
+    site.hear("Succeeded")
+    site.reports()
+    page = owner_page.read_text(owner_page.write_file(site.folder.root))
+    for text in ("\n".join(site.said), (site.result / "README.md").read_text(), page):
+        assert ("cannot be compared with the initial model" in text) == (first == "wrong")
+        assert ("0.125" in text) == (first != "wrong")
 
 
 def test_with_a_budget_the_figures_come_from_the_scratch(site: Site) -> None:

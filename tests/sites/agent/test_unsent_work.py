@@ -165,17 +165,16 @@ def test_allowing_again_after_a_deletion_says_what_stays(tmp_path):
         asked = site.consents.read(NAME)
         spec = specs.allow_spec(asked, NOW.replace(year=2090))
         said = answer.save(FolderSite(tmp_path), asked, spec, is_refusal=False)
-        assert ("rnd.state stays" in said) == (offer is OFFER)
+        assert ("already sent stays" in said) == (offer is OFFER)
 
 
-def test_the_command_prints_what_stays_on_lines_of_its_own(tmp_path):
+def test_the_command_prints_what_stays_before_its_question(tmp_path):
     Site(tmp_path)
     (tmp_path / "sent").mkdir()  # or else it would pass for a copy
     run_command("consent", NAME, f"--out={tmp_path}", "--refuse")
     said = run_command("consent", NAME, f"--out={tmp_path}")
-    _, *warning = said.rpartition("is allowed until")[2].splitlines()
-    assert "rnd.state stays" in "\n".join(warning)
-    assert max(map(len, warning)) <= 100
+    assert said.count("already sent stays") == 1
+    assert said.index("already sent stays") < said.index("Allow? [y/N]")
 
 
 def record_result(site: Site, **other: object) -> None:
@@ -282,6 +281,36 @@ def test_a_withdrawal_after_a_changed_file_discards_the_rest(tmp_path, is_discar
         unsent_guard.poll(site.agent)
     site.file.unlink()
     site.check_discarded()
+
+
+@pytest.mark.parametrize(
+    ("kind", "change", "is_same"),
+    [
+        (RecipeSite, lambda site: site.consents.save(NAME, ConsentSpec(refuse=WORKER.uid)), True),
+        (RecipeSite, lambda site: (site.data / "a.csv").write_text("Ada"), True),
+        (RecipeSite, lambda site: (site.data / "test.csv").write_text("Ada"), False),
+        (RecipeSite, CHANGES["person"], False),
+        (Site, Site.restart, True),
+        (Site, CHANGES["data"], False),
+        (Site, CHANGES["withdrawn"], False),
+    ],
+)
+def test_scores_are_comparable_only_on_the_same_test_data(tmp_path, kind, change, is_same):
+    def identify() -> str:
+        assert site.is_admitted()
+        return unsent_guard.identify_test_data(
+            site.agent, site.offer, site.consents.read(NAME).spec
+        )
+
+    site = kind(tmp_path)
+    update = site.offer
+    site.offer = replace(update, task=replace(update.task, role=contract.Role.EVALUATE))
+    before = identify()
+    change(site)
+    site.consents.allow(update)
+    site.is_admitted()
+    unsent_guard.poll(site.agent)
+    assert (identify() == before) == is_same
 
 
 def test_only_the_content_of_a_tasks_own_files_counts(tmp_path):
@@ -417,6 +446,6 @@ def test_the_manuals_erasure_discards_a_half_uploaded_update(agent: Agent):
         proxy.refuse = lambda _: None
         agent.start()
         assert over(agent, offer).state == "Succeeded", agent.said
-    assert "rnd.state stays" in said
+    assert "already sent stays" in said
     update = load_file(coordinator.root / offer.task.output / contract.UPDATE_FILE)
     assert update["w"] == pytest.approx(2, abs=1e-3)

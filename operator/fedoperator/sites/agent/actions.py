@@ -128,7 +128,13 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
     record.unrecorded = None if obstacle is unsent_guard.COMPARING else obstacle
     if obstacle is not None:
         return
-    agent.results.record_task(offer, spec.give)
+    try:
+        test_data = unsent_guard.identify_test_data(agent, offer, spec)
+    except OSError as error:
+        record.unrecorded = classify_error(error)
+        agent.requests.delay(name, _DISK_RETRY_DELAY)
+        return
+    agent.results.record_task(offer, spec.give, test_data)
     if (problem := privacy_ledgers.clear_upload(folder, offer, spec.give)) is None:
         metrics = None if spec.leaves is None else spec.leaves.metrics
         try:

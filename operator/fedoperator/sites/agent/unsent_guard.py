@@ -18,11 +18,12 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import CONSENT_MISSING
 from fedoperator.sites.agent.unsent import data_files, leftovers, origins
 from fedoperator.sites.agent.unsent.origins import Origin, Worker
+from fedoperator.sites.records import consequences
 from fedoperator.sites.records.audit import decisions, log
 from fedoperator.sites.records.consent import data_terms
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.data_terms import Revision
-from fedtrain.contract import Role
+from fedtrain.contract import LOCAL_RESULT_FILES, Role
 
 _DISCARDING = Problem(
     reason=QUEUED, message="the work from before your withdrawal or change is being discarded"
@@ -91,7 +92,7 @@ def check_consent(agent: Agent, offer: Offer, consent: Consent | None) -> Proble
     except OSError as error:
         return Problem(reason=SITE_DISK_FAILED, message=str(error))
     if starts_again:
-        agent.log(f"{consent.name} starts again. {data_terms.describe_consequences(consent.spec)}")
+        agent.log(f"{consent.name} starts again. {consequences.describe(consent.spec)}")
     return None
 
 
@@ -99,6 +100,17 @@ def is_void(agent: Agent, offer: Offer) -> bool:
     """Whether nothing may be reported of the task's workload, which is being discarded."""
     origin = (agent.origins or {}).get(Worker.from_offer(offer))
     return origin is not None and origin.is_void and offer.task.role is not Role.OPEN
+
+
+def identify_test_data(agent: Agent, offer: Offer, spec: ConsentSpec) -> str:
+    """A value that is equal for admitted tasks whose scores can be compared. If the agent cannot
+    see the files, they may have been replaced during any withdrawal. Raises OSError."""
+    worker = Worker.from_offer(offer)
+    if offer.task.role not in LOCAL_RESULT_FILES:
+        return ""
+    if digests := data_files.read_tested(agent.folder.root, worker):
+        return data_terms.fingerprint_records(spec, digests)
+    return _load(agent)[worker].discard or "original"
 
 
 def _check_files(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:

@@ -144,7 +144,7 @@ def run(options: argparse.Namespace) -> int:
 
     site = site_flags.open_for_answer(options)
     consent = site.read(options.name)
-    spec = specs.refuse_spec(consent)
+    spec, notice = specs.refuse_spec(consent), ""
     if not options.refuse:
         until = options.until or datetime.now(UTC) + specs.DEFAULT_VALIDITY
         last = earlier.find(consent, site.read_all())
@@ -152,6 +152,7 @@ def run(options: argparse.Namespace) -> int:
         wanted = choices.apply(consent, proposed, read_choices(options), on_cluster=site.on_cluster)
         wanted = site.add_identity(wanted)
         shown = summary.renew_ledgers(site.add_roster(consent, wanted), site.folder)
+        notice = answer.describe_consequences(site, consent, wanted)
         try:
             agreed = prompt.ask(
                 shown,
@@ -162,6 +163,7 @@ def run(options: argparse.Namespace) -> int:
                 list_other_limits=functools.partial(site.list_other_limits, consent),
                 asks_person=options.person is None and not options.one_record_per_person,
                 comparison=comparison.build(shown, wanted, last, options.out),
+                notice=notice,
             )
         except EOFError as error:
             raise UsageError(
@@ -171,7 +173,8 @@ def run(options: argparse.Namespace) -> int:
     outcome, *warnings = answer.save(site, consent, spec, is_refusal=options.refuse).split("\n")
     print(escape.line(outcome))
     for warning in warnings:
-        print(textwrap.fill(escape.line(warning), 100))
+        if warning != notice:  # the answer itself may have changed the data
+            print(textwrap.fill(escape.line(warning), 100))
     return 0
 
 

@@ -29,7 +29,7 @@ from fedoperator.sites.agent.consent.base import (
     evaluate,
 )
 from fedoperator.sites.agent.consent.context import Coordinator
-from fedoperator.sites.records import other_limits
+from fedoperator.sites.records import consequences, other_limits
 from fedoperator.sites.records.consent import (
     blockers,
     comparison,
@@ -190,6 +190,7 @@ class FileConsentStore(ConsentFolder):
                 flags=self.flags,
                 list_other_limits=partial(other_limits.describe, self.folder.parent, consent),
                 comparison=compared,
+                notice=consequences.describe_change(self.folder.parent, consent, spec),
             )
             latest = yaml_file.load(self._path(name)).consent
             if not latest.has_answer_of(consent):

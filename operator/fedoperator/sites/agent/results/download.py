@@ -122,10 +122,10 @@ class ResultDownload:
             size=size,
         )
 
-    def describe_falls(self) -> list[str]:
-        """Lines for the owner, if the site's own scores favor the initial model."""
+    def list_score_caveats(self) -> list[str]:
+        """Lines for the owner, if the site's own scores favor the initial model or are unusable."""
         result = self._describe()
-        return final_models.describe_falls(result.figures, result.criterion)
+        return final_models.list_score_caveats(result.figures, result.criterion)
 
     def store_adapted(self, client: GatewayClient, result: Path) -> list[str]:
         """Put the participants' fine-tuned models beside the `result`, and return a line for the

@@ -20,7 +20,7 @@ from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
 from fedoperator.sites.records import base_cache, nofollow, storage
-from fedoperator.sites.records.results.final_models import Figures, describe_falls
+from fedoperator.sites.records.results.final_models import Figures, list_score_caveats
 from fedoperator.sites.records.results.history import Entry, FineTuning, Measurements
 from fedoperator.sites.records.results.lines import describe_shortfall
 from fedoperator.verdicts import comparison, gain_text
@@ -40,12 +40,15 @@ _PRIVATE_LIMIT = 2**24
 """Size in bytes of the largest file of metrics that the agent reads on a participant's scratch."""
 
 
-def add_task(entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings) -> Entry:
+def add_task(
+    entry: Entry, folder: RunDir, offer: Offer, given: SiteSettings, test_data: str = ""
+) -> Entry:
     """The training's entry after the offer's task has succeeded."""
     task = offer.task
     measured = entry.participants.get(task.participant, Measurements())
     if task.role in contract.LOCAL_RESULT_FILES:
-        measured = _add_metrics(measured, folder, offer, given, entry.notes.get(offer.id, ""))
+        note = entry.notes.get(offer.id, "")
+        measured = _add_metrics(measured, folder, offer, given, note, test_data)
     entry = entry.replace(participants={**entry.participants, task.participant: measured})
     if task.role in (Role.TRAIN, Role.EVALUATE):
         entry = entry.replace(privacy=describe_budget(task.budget))
@@ -67,7 +70,12 @@ def add_note(entry: Entry, offer_id: str, line: str) -> Entry:
 
 
 def _add_metrics(
-    measured: Measurements, folder: RunDir, offer: Offer, given: SiteSettings, note: str
+    measured: Measurements,
+    folder: RunDir,
+    offer: Offer,
+    given: SiteSettings,
+    note: str,
+    test_data: str,
 ) -> Measurements:
     task = offer.task
     assert task.model is not None
@@ -89,6 +97,7 @@ def _add_metrics(
     is_recipe = any(offer.trainer.command == build_command(name) for name in contract.RECIPES)
     count = count_records(found.samples, task.unit, is_recipe=is_recipe)
     if task.role is Role.ALONE:
+        measured = _add_test_data(measured, "alone", test_data)
         return _add_count(measured.replace(alone=found.metrics), "alone", count)
     digest, metrics = contract.split_digest(task.model.digest)[0], found.metrics
     if task.role is Role.PERSONALIZE:
@@ -97,6 +106,9 @@ def _add_metrics(
         model = f"{home}/{contract.PERSONAL_FOLDER}/{task.round}-{task.attempt}"
         tuned = FineTuning(digest=digest, metrics=metrics, folder=model, claim=claim)
         count = measured.records.get(digest, count)
+        measured = _add_test_data(measured, "adapted", test_data)
+        if measured.evaluated.get(digest):
+            test_data = measured.test_data.get(digest, "")
         measured, metrics = (
             measured.replace(adapted=tuned),
             measured.evaluated.get(digest) or found.before,
@@ -110,6 +122,8 @@ def _add_metrics(
         measured = measured.replace(sampled_from=totals)
     if task.round == 0:
         measured = _add_count(measured.replace(initial=metrics), "initial", count)
+        measured = _add_test_data(measured, "initial", test_data)
+    measured = _add_test_data(measured, digest, test_data)
     return _add_count(measured.replace(evaluated=evaluated), digest, count)
 
 
@@ -137,6 +151,10 @@ def describe_new_check(before: Entry, after: Entry, task: ParticipantTask, out: 
     summary = found.summarize(own.sampled_from.get(digest))
     hint = contract.format_passages_hint(f"--out {shlex.quote(str(out))}")
     return [f"{subject}: {summary}", f"{contract.SAMPLE_CAVEAT} {hint}"]
+
+
+def _add_test_data(measured: Measurements, model: str, test_data: str) -> Measurements:
+    return measured.replace(test_data={**measured.test_data, model: test_data})
 
 
 def _add_count(measured: Measurements, model: str, count: int | None) -> Measurements:
@@ -193,17 +211,28 @@ def _is_finite(value: Any) -> bool:
 def select(entry: Entry, digest: str) -> dict[str, Figures]:
     """Each participant's figures; `together` and `adapted` only for the model with `digest`."""
     adapted = {name: tuned.metrics for name, tuned in list_adapted(entry, digest).items()}
-    keys = {"initial": "initial", "alone": "alone", "together": digest}
     return {
-        name: Figures(
-            initial=one.initial,
-            alone=one.alone,
-            together=one.evaluated.get(digest, {}),
-            adapted=adapted.get(name, {}),
-            records={model: one.records[key] for model, key in keys.items() if key in one.records},
-        )
+        name: _select_comparable(one, digest, adapted.get(name, {}))
         for name, one in sorted(entry.participants.items())
     }
+
+
+def _select_comparable(own: Measurements, digest: str, adapted: dict[str, float]) -> Figures:
+    """Leave out what was scored on other data than the final model, so that no view compares it."""
+    rivals = {"initial": own.initial, "alone": own.alone, "adapted": adapted}
+    final = own.test_data.get(digest)
+    incomparable = [
+        model
+        for model, scores in rivals.items()
+        if scores and final and own.test_data.get(model, "") not in ("", final)
+    ]
+    keys = {"initial": "initial", "alone": "alone", "together": digest}
+    records = {model: own.records[key] for model, key in keys.items() if key in own.records}
+    for model in incomparable:
+        rivals[model] = {}
+        records.pop(model, None)
+    together = own.evaluated.get(digest, {})
+    return Figures(**rivals, together=together, records=records, incomparable=incomparable)
 
 
 def list_adapted(entry: Entry, digest: str) -> dict[str, FineTuning]:
@@ -238,8 +267,8 @@ def render_section(
         lines += [choice, ""]
     if shortfall := describe_shortfall(entry.reason):
         lines += [shortfall, ""]
-    for fall in describe_falls(figures, goal):
-        lines += [model_card.quote(fall), ""]
+    for caveat in list_score_caveats(figures, goal):
+        lines += [model_card.quote(caveat), ""]
     if rows:
         lines += [
             "The site measured these figures on its own data: for the initial model, for that "

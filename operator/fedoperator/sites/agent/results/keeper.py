@@ -98,12 +98,13 @@ class ResultKeeper:
         for path in self._history.unreadable:
             self._say(f"ignoring {path}, which is damaged")
 
-    def record_task(self, offer: Offer, given: SiteSettings) -> None:
+    def record_task(self, offer: Offer, given: SiteSettings, test_data: str = "") -> None:
         """Note that a task has succeeded, and keep its figures. Call this before the upload, after
         which the output may be deleted."""
         uid = offer.task.uid
         entry = self._history.entries.get(uid) or Entry(name=offer.task.training)
-        new, name = figures.add_task(entry, self.folder, offer, given), offer.task.participant
+        new = figures.add_task(entry, self.folder, offer, given, test_data)
+        name = offer.task.participant
         self._history.put(uid, new)
         self._flush()
         tuned, before = new.participants[name].adapted, entry.participants.get(name)
@@ -254,7 +255,7 @@ class ResultKeeper:
             path, fault = job.run(client, rebuild)
             _record(job, path)
             notes = [f"downloaded it whole, because rebuilding it failed: {fault}"] if fault else []
-            return path, [*notes, *job.describe_falls(), *job.store_adapted(client, path)]
+            return path, [*notes, *job.list_score_caveats(), *job.store_adapted(client, path)]
 
         def on_stored(stored: tuple[Path, list[str]]) -> None:
             path, notes = stored

@@ -66,6 +66,11 @@ def record(root: Path, worker: Worker, found: Scan) -> None:
         files.write_atomic(origins.locate(root, worker, kind), text, durable=True)
 
 
+def read_tested(root: Path, worker: Worker) -> _Digests:
+    """The recorded digests of the files that hold the test records. Raises OSError."""
+    return _read(root, worker, _TESTS) or _read(root, worker, _TRAINING)
+
+
 def forget(root: Path, worker: Worker) -> None:
     """Call this once the worker's work is discarded. Raises OSError."""
     for kind in (_TRAINING, _TESTS):

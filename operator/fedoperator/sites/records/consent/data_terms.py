@@ -13,17 +13,6 @@ _OTHER_SETTINGS = {"trainer", "identity", "base", "baseFolder"}
 _REMEDIES = {CONFIRM_UNIT_ENV, "MISSING_STATE"}
 """Variables that fedtrain's own errors ask for. A script may find its data by any other."""
 
-CONSEQUENCES = (
-    "An agent of 0.8.0 or later discards the work that was not sent before your withdrawal or "
-    "change, with the optimizer's state and the codec's residual. What the sent rounds have left "
-    "in SCAFFOLD's control variate, local layers, a personal model and rnd.state stays and shapes "
-    "later results, as do a script's own files in rnd.scratch."
-)
-_WITH_BUDGET = (
-    "Nothing is refunded, so repeated steps may end the privacy budget early. Rounds that were "
-    "sent with a wrong person column have no guarantee for a person."
-)
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Revision:
@@ -77,7 +66,8 @@ def compute_fingerprint(spec: ConsentSpec, revision: Revision) -> str:
     return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()
 
 
-def describe_consequences(spec: ConsentSpec) -> str:
-    """What an owner must know who allows a training again, or changes its data."""
-    has_budget = spec.allow is not None and spec.allow.budget is not None
-    return f"{CONSEQUENCES} {_WITH_BUDGET}" if has_budget else CONSEQUENCES
+def fingerprint_records(spec: ConsentSpec, digests: dict[str, str]) -> str:
+    """Identifies the records in files with these digests, also across a withdrawal or restore."""
+    ignored = ("shown.restore", "give.ledger")
+    terms = {path: value for path, value in (select(spec) or {}).items() if path not in ignored}
+    return hashlib.sha256(json.dumps([terms, digests], sort_keys=True).encode()).hexdigest()

@@ -4,6 +4,7 @@ import os
 import select
 import sys
 import termios
+import textwrap
 from collections.abc import Callable
 from datetime import datetime
 from typing import TypeVar
@@ -71,6 +72,7 @@ def ask(
     list_other_limits: Callable[[ConsentSpec], list[str]] = lambda _: [],
     asks_person: bool = True,
     comparison: Comparison | None = None,
+    notice: str = "",
 ) -> ConsentSpec | None:
     """Ask whether `spec` may replace the consent's spec. Returns it, with the data folder and the
     person if the answers name them, or None for a "no".
@@ -80,6 +82,7 @@ def ask(
         list_other_limits: Describes the limits of other sites that an answer would escape.
         asks_person: Whether a terminal's user is also asked who counts as one person. A piped
             answer accepts what the request shows.
+        notice: A paragraph to show right above the question.
 
     Raises:
         EOFError: The terminal is closed.
@@ -88,6 +91,8 @@ def ask(
     lines = format_request(
         consent, spec, site, flags=flags, on_cluster=on_cluster, comparison=comparison
     )
+    if notice:
+        lines += [*textwrap.wrap(notice, 100), ""]
 
     def parse_consent(answer: str) -> ConsentSpec | None:
         return _parse_answer(answer, consent, spec, on_cluster)

@@ -55,16 +55,18 @@ class Origin(StatusModel):
 
 class Figures(StatusModel):
     """The metrics of four models on one participant's data, as the site measured them, and by
-    model the number of test `records`, which results before 0.4.0 lack."""
+    model the number of test `records`, which results before 0.4.0 lack. The `incomparable` models
+    have none here, because the data may have changed between their test and that of `together`."""
 
     initial: dict[str, float] = Field(default_factory=dict)
     alone: dict[str, float] = Field(default_factory=dict)
     together: dict[str, float] = Field(default_factory=dict)
     adapted: dict[str, float] = Field(default_factory=dict)
     records: dict[str, int] = Field(default_factory=dict)
+    incomparable: list[str] = Field(default_factory=list)
 
     def judge(self, own: Criterion | None) -> gain.Gain | None:
-        return gain.judge(Measured(**self.model_dump(exclude={"adapted"})), own)
+        return gain.judge(Measured(**self.model_dump(exclude={"adapted", "incomparable"})), own)
 
     def find_fall(self, own: Criterion | None) -> gain.Gain | None:
         """How the final model is behind the initial one by the main metric, if it is."""
@@ -72,10 +74,15 @@ class Figures(StatusModel):
         return regression.compare_with_initial(measured, own)
 
 
-def describe_falls(figures: Mapping[str, Figures], goal: Criterion | None) -> list[str]:
-    """A sentence for each of the site's participants that scores the initial model higher."""
-    falls = {name: own.find_fall(goal) for name, own in figures.items()}
-    return [lines.describe_fall(name, fall) for name, fall in falls.items() if fall]
+def list_score_caveats(figures: Mapping[str, Figures], goal: Criterion | None) -> list[str]:
+    """Sentences on participants that cannot compare their scores, or favor the initial model."""
+    found = []
+    for name, own in figures.items():
+        if own.incomparable:
+            found.append(lines.describe_incomparable(name, own.incomparable))
+        if fall := own.find_fall(goal):
+            found.append(lines.describe_fall(name, fall))
+    return found
 
 
 class StoredResult(StatusModel):
@@ -107,8 +114,8 @@ class StoredResult(StatusModel):
 
     def list_caveats(self) -> list[str]:
         """Sentences on what is wrong with the model, as far as the site may know."""
-        gaps, falls = self.origin.describe_gaps(), describe_falls(self.figures, self.criterion)
-        return [gaps, *falls] if gaps else falls
+        gaps, own = self.origin.describe_gaps(), list_score_caveats(self.figures, self.criterion)
+        return [gaps, *own] if gaps else own
 
 
 def list_results(root: Path) -> list[Path]:

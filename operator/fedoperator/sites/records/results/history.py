@@ -36,6 +36,8 @@ class Measurements(StatusModel):
     Attributes:
         evaluated: The metrics of the global models, by the digest of their tensors.
         records: The numbers of test records, for `initial`, `alone` and those digests.
+        test_data: For those and `adapted`, what identifies the data on which they were scored.
+            Agents before 0.8.0 noted none.
         sampled_from: By digest, the number of training records, of which the check of memorization
             took a sample.
         unread: Where an evaluation has left metrics that the agent could not read.
@@ -45,6 +47,7 @@ class Measurements(StatusModel):
     alone: dict[str, float] = Field(default_factory=dict)
     evaluated: dict[str, dict[str, float]] = Field(default_factory=dict)
     records: dict[str, int] = Field(default_factory=dict)
+    test_data: dict[str, str] = Field(default_factory=dict)
     sampled_from: dict[str, int] = Field(default_factory=dict)
     adapted: FineTuning | None = None
     unread: str | None = None

@@ -13,6 +13,11 @@ _WITHHELD = {
     notices.NO_CONTRIBUTION: "this site gets no model, because it contributed no update",
     notices.MODEL_MISSING: "the gateway cannot find the final model; ask the coordinator",
 }
+_MODELS = {
+    "initial": "the initial model",
+    "alone": "the model trained alone",
+    "adapted": "the fine-tuned model",
+}
 _SHORTFALLS = {
     "ParticipantsMissing": "not every participant contributed",
     BUDGET_SPENT: "privacy budgets ran out early",
@@ -43,9 +48,23 @@ def describe_gaps(evaluators: int | None, updates: int | None) -> str:
 
 def describe_fall(participant: str, fall: Gain) -> str:
     """A sentence on a result of `Figures.find_fall`. It has a metric's name, so escape it."""
-    values = f"{fall.criterion.metric} {fall.together:.4g} against {fall.other:.4g}"
+    side = "higher" if fall.criterion.less_is_better else "lower"
     doubt = "" if fall.is_worse else ", which may be chance"
-    return f"For {participant}, the final model is worse than the initial model: {values}{doubt}."
+    if fall.interval is None:
+        doubt = ", which was not tested and may be chance"
+    return (
+        f"For {participant}, the final model has a {side} {fall.criterion.metric} than the initial "
+        f"model: {fall.together:.4g} against {fall.other:.4g}{doubt}."
+    )
+
+
+def describe_incomparable(participant: str, models: list[str]) -> str:
+    """A sentence on `Figures.incomparable`."""
+    others = " or ".join(_MODELS.get(model, model) for model in models)
+    return (
+        f"For {participant}, the final model cannot be compared with {others}, because the data "
+        "or how it is read may have changed between their tests."
+    )
 
 
 def format_phase(notice: TrainingNotice) -> str:
