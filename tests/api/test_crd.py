@@ -220,7 +220,7 @@ def test_the_table_shows_progress_metric_and_reason(a_training, kubectl) -> None
         "progress": "3/10",
         "reported": "1/2",
         "activity": {"updatedAt": "2026-01-01T00:00:00Z", "summary": "Training 5/9", "left": "12m"},
-        "score": "accuracy 0.91",
+        "resultScore": "accuracy 0.91",
         "epsilon": "2.0 / 3",
         "guarantee": {"caveat": "4.67"},
         "reason": "Unschedulable",

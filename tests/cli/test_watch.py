@@ -128,7 +128,9 @@ def test_watch_follows_a_training_to_its_end(kubectl: Any, training: dict[str, A
     _set(kubectl, phase="Training", round=1)
     _until(process, "Training, round 1/10")
     _set(kubectl, phase="Blocked", reason="ClaimMissing", message="no claim; create it")
-    _set(kubectl, phase="Succeeded", message="10 rounds published", metrics={"accuracy": 0.97})
+    model = {"round": 10, "path": "global", "digest": "sha256:0"}
+    scored = {"globalModel": model, "evaluatedRound": 10, "metrics": {"accuracy": 0.97}}
+    _set(kubectl, phase="Succeeded", message="10 rounds published", **scored)
     out, err = process.communicate(timeout=30)
     assert process.returncode == 0
     assert "Succeeded: 10 rounds published  accuracy 0.97" in out

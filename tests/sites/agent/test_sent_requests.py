@@ -75,7 +75,7 @@ def test_an_output_is_counted_before_it_leaves_even_if_the_agent_is_killed(agent
 
 @pytest.mark.promise
 def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
-    obstacle = agent.out / "consents" / ".digits.north.yaml.tmp"
+    obstacle = agent.out / "consents" / ".digits.north.new"
     (agent.home / "scripts/train.py").write_text(f"{SCRIPT}    os.mkdir({str(obstacle)!r})\n")
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     with Recorder(port_of(agent)) as wire:
