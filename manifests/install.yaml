@@ -4678,7 +4678,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 data:
   controllerImage: "registry.example.com/fedtrain/controller:0.8.0"
-  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.8.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.8.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -8594,9 +8594,9 @@ spec:
                     - Spec
                     - Platform
                     type: string
-                    description: 'Platform: the pods name no user or group, as OpenShift requires,
-                      and the other fields are ignored. Spec: the other fields apply. Default: Spec
-                      if you change one of them, and otherwise the chart''s trainingPods.securityAssignedBy.'
+                    description: 'Platform: the pods name no user or group, as OpenShift requires.
+                      Spec: runAsUser, runAsGroup and fsGroup apply. Default: Spec if you change one
+                      of them, and otherwise the chart''s trainingPods.securityAssignedBy.'
                   runAsUser:
                     maximum: 2147483647
                     minimum: 1
@@ -8622,6 +8622,18 @@ spec:
                     default: 65532
                     description: 'Group ID of the files on volumes. Default: 65532.'
                     nullable: true
+                  supplementalGroups:
+                    items:
+                      maximum: 2147483647
+                      minimum: 1
+                      title: user or group id other than root's
+                      type: integer
+                    maxItems: 16
+                    type: array
+                    description: Further groups of the processes, such as the one that owns an NFS
+                      share. They are added to the chart's trainingPods.supplementalGroups, and also
+                      apply with Platform.
+                    x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .assignedBy
@@ -13945,7 +13957,7 @@ spec:
         - name: FEDTRAIN_CONTROLLER_IMAGE
           value: "registry.example.com/fedtrain/controller:0.8.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.8.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"tolerations\":[]}"
+          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.8.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE

@@ -42,6 +42,11 @@ trainingPods:
   # Who chooses the user and groups of a new training that doesn't set spec.security: Spec for
   # 65532, or Platform (OpenShift). A site uses site.fsGroup instead.
   securityAssignedBy: Spec
+  # Further group IDs of all pods, such as the one that owns an NFS share.
+  supplementalGroups: []
+  # Addresses of your Hub mirror or proxy, as [{cidr: ..., ports: [...]}], for trainings that set no
+  # network.fetchEgress. By default, the fetch may reach port 443 of public addresses.
+  fetchEgress: []
   # Let Karpenter and the Cluster Autoscaler evict running pods in order to remove a node.
   allowConsolidation: false
   # Let Istio and Linkerd inject sidecars even under network.policy: Strict.

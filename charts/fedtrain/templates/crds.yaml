@@ -6553,9 +6553,9 @@ spec:
                     - Spec
                     - Platform
                     type: string
-                    description: 'Platform: the pods name no user or group, as OpenShift requires,
-                      and the other fields are ignored. Spec: the other fields apply. Default: Spec
-                      if you change one of them, and otherwise the chart''s trainingPods.securityAssignedBy.'
+                    description: 'Platform: the pods name no user or group, as OpenShift requires.
+                      Spec: runAsUser, runAsGroup and fsGroup apply. Default: Spec if you change one
+                      of them, and otherwise the chart''s trainingPods.securityAssignedBy.'
                   runAsUser:
                     maximum: 2147483647
                     minimum: 1
@@ -6581,6 +6581,18 @@ spec:
                     default: 65532
                     description: 'Group ID of the files on volumes. Default: 65532.'
                     nullable: true
+                  supplementalGroups:
+                    items:
+                      maximum: 2147483647
+                      minimum: 1
+                      title: user or group id other than root's
+                      type: integer
+                    maxItems: 16
+                    type: array
+                    description: Further groups of the processes, such as the one that owns an NFS
+                      share. They are added to the chart's trainingPods.supplementalGroups, and also
+                      apply with Platform.
+                    x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .assignedBy

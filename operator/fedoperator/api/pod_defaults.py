@@ -12,6 +12,8 @@ import pydantic
 from fedoperator.api import fast_network, pod_metadata
 from fedoperator.api.base import StatusModel
 from fedoperator.api.field_types import Quantity
+from fedoperator.api.network import Egress
+from fedoperator.api.security import Id
 from fedoperator.api.status import MAX_COPIED_LABELS, AssignedBy
 from fedoperator.api.trainer import PullSecret, Resources, TrainerFields
 
@@ -54,6 +56,8 @@ class PodDefaults(StatusModel):
     copied_labels: Annotated[list[str], pydantic.Field(max_length=MAX_COPIED_LABELS)] = []
     annotations: dict[str, str] = {}
     security_assigned_by: AssignedBy = "Spec"
+    supplemental_groups: list[Id] = []
+    fetch_egress: Annotated[list[Egress], pydantic.Field(max_length=32)] = []
     allow_consolidation: bool = False
     allow_sidecars: bool = False
     recipe_requests: dict[str, Quantity] = {"cpu": "100m", "memory": "512Mi"}

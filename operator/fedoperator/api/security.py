@@ -35,9 +35,9 @@ class Security(Model):
     )
 
     assigned_by: AssignedBy | None = None
-    """Platform: the pods name no user or group, as OpenShift requires, and the other fields are
-    ignored. Spec: the other fields apply. Default: Spec if you change one of them, and otherwise
-    the chart's trainingPods.securityAssignedBy."""
+    """Platform: the pods name no user or group, as OpenShift requires. Spec: runAsUser,
+    runAsGroup and fsGroup apply. Default: Spec if you change one of them, and otherwise the
+    chart's trainingPods.securityAssignedBy."""
 
     run_as_user: Id | None = _DEFAULT_ID
     """User ID of the processes. null leaves an ID to the platform, but `kubectl apply` drops nulls,
@@ -49,6 +49,10 @@ class Security(Model):
     fs_group: Id | None = _DEFAULT_ID
     """Group ID of the files on volumes."""
 
+    supplemental_groups: Annotated[list[Id], Field(max_length=16)] | None = None
+    """Further groups of the processes, such as the one that owns an NFS share. They are added to
+    the chart's trainingPods.supplementalGroups, and also apply with Platform."""
+
     @property
     def ids(self) -> dict[str, int]:
         """The IDs that pods name, as fields of their security context."""
@@ -56,7 +60,7 @@ class Security(Model):
         return {to_camel(name): value for name in names if (value := getattr(self, name))}
 
     @model_serializer
-    def _keep_nulls(self) -> dict[str, int | str | None]:
+    def _keep_nulls(self) -> dict[str, int | str | list[int] | None]:
         """Keep null IDs, because null leaves the choice to the platform."""
-        names = _IDS if self.assigned_by is None else ("assigned_by", *_IDS)
+        names = [name for name, value in self if name in _IDS or value is not None]
         return {to_camel(name): getattr(self, name) for name in names}

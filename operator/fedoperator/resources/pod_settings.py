@@ -55,7 +55,7 @@ def resolve_settings(
     own, selector = [t.to_dict() for t in trainer.tolerations or ()], trainer.node_selector
     tolerations = [*own, *(dict(t) for t in defaults.tolerations if t not in own)]
     spec = {
-        "securityContext": _build_security_context(training),
+        "securityContext": _build_security_context(training, defaults),
         "nodeSelector": dict(defaults.node_selector if selector is None else selector),
         "tolerations": [*_lost_node_tolerations(tolerations), *tolerations],
         "imagePullSecrets": [{"name": name} for name in dict.fromkeys(s.name for s in secrets)],
@@ -124,12 +124,17 @@ def select_defaults(training: Training, defaults: PodDefaults) -> PodDefaults:
     )
 
 
-def _build_security_context(training: Training) -> Object:
+def _build_security_context(training: Training, defaults: PodDefaults) -> Object:
     security, pinned = training.spec.security, training.status.pod_defaults
-    if pinned is not None and security == Security():
-        security = Security(assigned_by=pinned.security_assigned_by)
+    if pinned is not None and security.replace(supplemental_groups=None) == Security():
+        security = security.replace(assigned_by=pinned.security_assigned_by)
     context = POD_SECURITY_CONTEXT | security.ids
-    return context | ({"fsGroupChangePolicy": "OnRootMismatch"} if "fsGroup" in context else {})
+    # A platform adds its own fsGroup, for which the kubelet would walk each volume at every start.
+    if "fsGroup" in context or pinned is not None:
+        context["fsGroupChangePolicy"] = "OnRootMismatch"
+    if groups := [*defaults.supplemental_groups, *(security.supplemental_groups or ())]:
+        context["supplementalGroups"] = list(dict.fromkeys(groups))
+    return context
 
 
 def _lost_node_tolerations(given: list[Object]) -> list[Object]:

@@ -26,6 +26,8 @@ OTHERWISE: dict[str, Any] = {
     "trainingPods.labels": {"example.com/cost-center": "research"},
     "trainingPods.annotations": {"example.com/note": 'costs "$(HOME)" or $$'},
     "trainingPods.securityAssignedBy": "Platform",
+    "trainingPods.supplementalGroups": [5000, 1000740001],
+    "trainingPods.fetchEgress": [{"cidr": "192.0.2.0/24", "ports": [8443]}],
     "trainingPods.recipeRequests": {"cpu": 1, "memory": "4Gi"},
     "trainingPods.aggregationResources.requests": {"cpu": 1, "memory": "1Gi"},
     "trainingPods.aggregationResources.limits": {"cpu": 2, "memory": "2Gi"},
