@@ -80,7 +80,7 @@ def decide_on_the_page(clinic: Clinic, page: Page) -> str:
     clinic.await_entry("second", "task", role="Train")
     press(by_id(page, "running-second.north"), "Withdraw")
     expect(page.locator("#running")).to_contain_text("No training is running")
-    clinic.await_entry("second", "consent withdrawn")
+    clinic.await_entry("second", "work discarded")
 
     tab_to(page.get_by_role("link", name="CSV"))
     with page.expect_download() as download:
@@ -103,7 +103,7 @@ def decide_in_a_terminal(clinic: Clinic, monkeypatch: pytest.MonkeyPatch) -> Non
     assert main.main(["consent", "second.north", *flags, f"--until={UNTIL}"]) == 0
     clinic.await_entry("second", "task", role="Train")
     assert main.main(["consent", "second.north", f"--out={clinic.out}", "--refuse"]) == 0
-    clinic.await_entry("second", "consent withdrawn")
+    clinic.await_entry("second", "work discarded")
 
 
 def check_metric_is_text(page: Page) -> None:
