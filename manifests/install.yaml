@@ -13933,25 +13933,45 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: fedtrain
-        app.kubernetes.io/instance: fedtrain
         app.kubernetes.io/component: operator
-        # NetworkPolicies of trainings allow pods with this label to connect to their hubs.
+        app.kubernetes.io/instance: fedtrain
+        app.kubernetes.io/name: fedtrain
         fedtrain.dev/component: operator
       annotations:
         kubectl.kubernetes.io/default-container: operator
     spec:
-      serviceAccountName: "fedtrain"
-      automountServiceAccountToken: true
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
+      serviceAccountName: "fedtrain"
+      automountServiceAccountToken: true
+      terminationGracePeriodSeconds: 30
       containers:
       - name: operator
         image: "registry.example.com/fedtrain/controller:0.8.0"
         imagePullPolicy: IfNotPresent
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: {drop: [ALL]}
+        terminationMessagePolicy: FallbackToLogsOnError
+        livenessProbe:
+          httpGet: {path: /healthz, port: metrics}
+          periodSeconds: 10
+          timeoutSeconds: 5
+          failureThreshold: 3
+          initialDelaySeconds: 10
+        readinessProbe:
+          httpGet: {path: /readyz, port: metrics}
+          periodSeconds: 5
+          timeoutSeconds: 5
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
@@ -13975,27 +13995,6 @@ spec:
           value: INFO
         ports:
         - {name: metrics, containerPort: 8080}
-        livenessProbe:
-          httpGet: {path: /healthz, port: metrics}
-          periodSeconds: 10
-          timeoutSeconds: 5
-          failureThreshold: 3
-          initialDelaySeconds: 10
-        readinessProbe:
-          httpGet: {path: /readyz, port: metrics}
-          periodSeconds: 5
-          timeoutSeconds: 5
-        resources:
-          limits:
-            memory: 512Mi
-          requests:
-            cpu: 50m
-            memory: 128Mi
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
-        terminationMessagePolicy: FallbackToLogsOnError
       topologySpreadConstraints:
       # Count only pods of the same revision, not those that a rollout replaces.
       - maxSkew: 1

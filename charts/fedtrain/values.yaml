@@ -19,6 +19,10 @@ image:
 # too; those in other namespaces need trainingPods.imagePullSecrets.
 imagePullSecrets: []
 
+# Let the cluster choose the user and group of all pods, as OpenShift requires. Overrides
+# trainingPods.securityAssignedBy and the fsGroup of the gateway, the tracker and a site.
+openshift: false
+
 # Defaults for the pods of all trainings, or at a site, of its tasks. A change applies to new Jobs,
 # and needs no new consent.
 trainingPods:
@@ -40,7 +44,7 @@ trainingPods:
   # Annotations for all pods.
   annotations: {}
   # Who chooses the user and groups of a new training that doesn't set spec.security: Spec for
-  # 65532, or Platform (OpenShift). A site uses site.fsGroup instead.
+  # 65532, or Platform. A site uses site.fsGroup instead.
   securityAssignedBy: Spec
   # Further group IDs of all pods, such as the one that owns an NFS share.
   supplementalGroups: []
@@ -131,18 +135,33 @@ podDisruptionBudget:
   # With two or more replicas, create a PodDisruptionBudget that allows one eviction at a time.
   enabled: true
 
-# NetworkPolicy for the operator's pods. Training pods have their own policies.
+# NetworkPolicies for the chart's pods. Training pods have their own policies.
 networkPolicy:
-  # Create a NetworkPolicy that allows ingress to the metrics port, and egress to DNS, the API
-  # server, the trainings' hubs and the ports with their progress. Off by default, because the API
-  # server's address varies between clusters.
+  # Allow the chart's pods only the connections that they need, so that they also work in a namespace
+  # that denies traffic by default. Off by default, because the API server's address varies between
+  # clusters.
   enabled: false
-  # Where the operator may reach the API server.
+  # Also restrict an agent or tracker that was installed before 0.8.0. Otherwise, an upgrade gives it
+  # egress rules only if a NetworkPolicy already denies egress in the whole namespace.
+  restrictExisting: false
+  # Where the chart's pods may reach the API server.
   apiServer:
     # API server addresses, such as ["10.0.0.1/32"]. If empty, any address is allowed.
     cidrs: []
     # API server ports, of both its Service and the server itself.
     ports: [443, 6443]
+  # Where a site's agent may reach the gateway and its proxy.
+  gateway:
+    # Addresses of the gateway, or of the proxy if there is one. If empty, any address is allowed.
+    cidrs: []
+    # Ports besides those in site.gateway and site.proxy, such as the target port of a Service.
+    ports: []
+  # Where the tracker may reach MLflow.
+  mlflow:
+    # Addresses of the MLflow server. If empty, any address is allowed.
+    cidrs: []
+    # Ports besides that in tracking.mlflow.uri, such as the target port of a Service.
+    ports: []
 
 # Resources for the operator container.
 resources:
@@ -153,20 +172,29 @@ resources:
   limits: {memory: 512Mi}
 # Seconds that the operator gets to finish a write and release its lease on shutdown.
 terminationGracePeriodSeconds: 30
-# Annotations for the operator's pods, or at a site for the agent's.
+# Annotations for the chart's pods: the operator, gateway, tracker, agent and `helm test`.
 podAnnotations: {}
-# Extra labels for the operator's pods, or at a site for the agent's.
+# Extra labels for the chart's pods.
 podLabels: {}
-# Node selector for the operator's pods, or at a site for the agent's.
+# Node selector for the chart's pods.
 nodeSelector: {}
-# Tolerations for the operator's pods, or at a site for the agent's.
+# Tolerations for the chart's pods.
 tolerations: []
-# Affinity for the operator's pods, or at a site for the agent's.
+# Affinity for the operator or a site's agent. The tracker and `helm test` get its nodeAffinity.
 affinity: {}
 # Topology spread constraints for the operator's pods. By default, they prefer different nodes.
 topologySpreadConstraints: []
-# PriorityClass for the operator's pods, or at a site for the agent's.
+# PriorityClass for the chart's pods.
 priorityClassName: ""
+
+# The pod of `helm test`.
+test:
+  # Resources for its container.
+  resources:
+    # Resource requests for `helm test`.
+    requests: {cpu: 10m, memory: 32Mi}
+    # Resource limits for `helm test`.
+    limits: {memory: 128Mi}
 
 # Prometheus metrics.
 metrics:
@@ -259,7 +287,7 @@ gateway:
     storageClassName: ""
     # PVC access mode. With ReadWriteOnce, all pods that use the volume run on the gateway's node.
     accessMode: ReadWriteMany
-  # Group that owns the files on the PVC. Set to null to let the cluster choose (OpenShift).
+  # Group that owns the files on the PVC. Set to null to let the cluster choose.
   fsGroup: 65532
   # Node selector for the gateway's pod. Defaults to the operator's.
   nodeSelector: {}
@@ -314,7 +342,7 @@ site:
     # PVC access mode. With ReadWriteOnce, the site's tasks run on the agent's node.
     accessMode: ReadWriteMany
   # Group that owns the files on the PVC. Set to null to let the cluster choose the user and group
-  # of all pods (OpenShift).
+  # of all pods.
   fsGroup: 65532
   # Resources for the agent container.
   resources:
@@ -351,8 +379,7 @@ tracking:
   tensorboard:
     # PVC in the release namespace for the event files. If empty, none are written.
     claimName: ""
-  # Group that owns the files on the TensorBoard PVC. Set to null to let the cluster choose
-  # (OpenShift).
+  # Group that owns the files on the TensorBoard PVC. Set to null to let the cluster choose.
   fsGroup: 65532
   # Resources for the tracker container.
   resources:

@@ -70,7 +70,7 @@ def test_the_chart_installs_where_fixed_user_ids_are_refused(bare, tmp_path):
         bare.kubectl("create", "--filename=-", document=document)
     fixed = tmp_path / "fixed"
     shutil.copytree(CHART, fixed)
-    helpers = fixed / "templates" / "_helpers.tpl"
+    helpers = fixed / "templates" / "_pods.tpl"
     begin = '{{- define "fedtrain.podSecurity" -}}'
     helpers.write_text(helpers.read_text().replace(begin, f"{begin}\nrunAsUser: 65532"))
     shown = bare.helm("template", "fedtrain", fixed, "--show-only=templates/deployment.yaml")

@@ -176,7 +176,8 @@ def test_selectors_match_the_pods_of_their_part_and_no_others(documents):
         selector = spec.get("selector", spec.get("podSelector"))
         wanted = selector.get("matchLabels", selector).items()
         # The Service of `helm test` selects the operator's pods, too.
-        part = "operator" if is_of("test", document) else component(document)
+        is_for_test = is_of("test", document) and document["kind"] == "Service"
+        part = "operator" if is_for_test else component(document)
         selected = [p for p in pods(documents) if wanted <= p["metadata"]["labels"].items()]
         assert {component(pod) for pod in selected} == {part}, document["kind"]
 
@@ -205,7 +206,8 @@ def test_no_value_is_without_effect(text_of, path):
     """The test switches on all other values, except the values that would hide the effect of the
     tested value.
     """
-    base = put_all(SITE if path[0] == "site" else EVERYTHING, crds__enabled=path[0] == "crds")
+    is_for_site = path[0] == "site" or path[:2] == ("networkPolicy", "gateway")
+    base = put_all(SITE if is_for_site else EVERYTHING, crds__enabled=path[0] == "crds")
     for hidden, behind in HIDDEN.items():
         if ".".join(path) in (hidden, "metrics.podMonitor.enabled" if "pod" in hidden else ""):
             base = put_all(base, **behind)
@@ -213,8 +215,9 @@ def test_no_value_is_without_effect(text_of, path):
     other = (not default) if isinstance(default, bool) else OTHERWISE[".".join(path)]
     assert other != default
     one, two = (text_of(put(base, path, value)) for value in (default, other))
-    # `enabled` is only there for the condition of an umbrella chart.
-    assert (one == two) is (path == ("enabled",))
+    # `enabled` is only there for the condition of an umbrella chart. `restrictExisting` needs an
+    # installed release, as in test_network.py.
+    assert (one == two) is (path in [("enabled",), ("networkPolicy", "restrictExisting")])
 
 
 REQUIRED = {

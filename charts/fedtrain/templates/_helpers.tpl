@@ -36,19 +36,6 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ include "fedtrain.about" . }}
 {{- end -}}
 
-{{/* Security contexts of pods and containers, as Pod Security "restricted" wants them. The user is set
-in the images and not here, because some clusters (OpenShift) choose user ids themselves. */}}
-{{- define "fedtrain.podSecurity" -}}
-runAsNonRoot: true
-seccompProfile: {type: RuntimeDefault}
-{{- end -}}
-
-{{- define "fedtrain.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities: {drop: [ALL]}
-{{- end -}}
-
 {{- define "fedtrain.serviceAccount" -}}
 {{- if .Values.serviceAccount.create -}}
 {{- default (include "fedtrain.fullname" .) .Values.serviceAccount.name -}}
@@ -82,7 +69,11 @@ and the Dockerfile's target. */}}
 --reuse-values, any key may be missing. */}}
 {{- define "fedtrain.trainingPods" -}}
 {{- $release := dict "namespace" .Release.Namespace "imagePullSecrets" .Values.imagePullSecrets -}}
-{{- set (deepCopy (default dict .Values.trainingPods)) "release" $release | toJson -}}
+{{- $pods := deepCopy (default dict .Values.trainingPods) -}}
+{{- if .Values.openshift -}}
+{{- $_ := set $pods "securityAssignedBy" "Platform" -}}
+{{- end -}}
+{{- set $pods "release" $release | toJson -}}
 {{- end -}}
 
 {{/* The same as a container's variable, in which Kubernetes would expand $(NAME). */}}
@@ -111,25 +102,4 @@ app.kubernetes.io/component: gateway
 {{- define "fedtrain.gatewayLabels" -}}
 {{ include "fedtrain.gatewaySelector" . }}
 {{ include "fedtrain.about" . }}
-{{- end -}}
-
-{{/* Connections to DNS and to the API server, as rules of a NetworkPolicy. */}}
-{{- define "fedtrain.egress" -}}
-# DNS at any address, because name servers can run in pods or on nodes. OpenShift uses port 5353.
-- ports:
-  - {protocol: UDP, port: 53}
-  - {protocol: TCP, port: 53}
-  - {protocol: UDP, port: 5353}
-  - {protocol: TCP, port: 5353}
-# The API server. It has no pod that a selector could match.
-- ports:
-  {{- range .Values.networkPolicy.apiServer.ports }}
-  - {protocol: TCP, port: {{ . }}}
-  {{- end }}
-  {{- with .Values.networkPolicy.apiServer.cidrs }}
-  to:
-  {{- range . }}
-  - ipBlock: {cidr: {{ . | quote }}}
-  {{- end }}
-  {{- end }}
 {{- end -}}

@@ -17,33 +17,13 @@ spec:
       {{- include "fedtrain.selector" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "fedtrain.selector" . | nindent 8 }}
-        # NetworkPolicies of trainings allow pods with this label to connect to their hubs.
-        fedtrain.dev/component: operator
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      annotations:
-        kubectl.kubernetes.io/default-container: operator
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
+    {{- include "fedtrain.pod" (list . "operator") | trimPrefix "\n" | nindent 4 }}
       serviceAccountName: {{ include "fedtrain.serviceAccount" . | quote }}
       automountServiceAccountToken: true
-      enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        {{- include "fedtrain.podSecurity" . | nindent 8 }}
       containers:
       - name: operator
-        image: {{ include "fedtrain.image" . | quote }}
-        imagePullPolicy: {{ include "fedtrain.pullPolicy" .Values.image }}
+        {{- include "fedtrain.container" (list . "operator") | nindent 8 }}
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
@@ -70,33 +50,6 @@ spec:
           value: {{ .Values.logLevel }}
         ports:
         - {name: metrics, containerPort: {{ .Values.metrics.port }}}
-        livenessProbe:
-          httpGet: {path: /healthz, port: metrics}
-          periodSeconds: 10
-          timeoutSeconds: 5
-          failureThreshold: 3
-          initialDelaySeconds: 10
-        readinessProbe:
-          httpGet: {path: /readyz, port: metrics}
-          periodSeconds: 5
-          timeoutSeconds: 5
-        resources:
-          {{- toYaml .Values.resources | nindent 10 }}
-        securityContext:
-          {{- include "fedtrain.containerSecurity" . | nindent 10 }}
-        terminationMessagePolicy: FallbackToLogsOnError
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       topologySpreadConstraints:
       {{- with .Values.topologySpreadConstraints }}
         {{- toYaml . | nindent 6 }}
@@ -109,8 +62,5 @@ spec:
         labelSelector:
           matchLabels:
             {{- include "fedtrain.selector" . | nindent 12 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . | quote }}
       {{- end }}
 {{- end }}

@@ -18,27 +18,13 @@ spec:
       {{- include "fedtrain.gatewaySelector" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "fedtrain.gatewaySelector" . | nindent 8 }}
-    spec:
+    {{- include "fedtrain.pod" (list . "gateway") | trimPrefix "\n" | nindent 4 }}
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 15
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        {{- include "fedtrain.podSecurity" . | nindent 8 }}
-        {{- with .Values.gateway.fsGroup }}
-        fsGroup: {{ . }}
-        fsGroupChangePolicy: OnRootMismatch
-        {{- end }}
       containers:
       - name: gateway
-        image: {{ include "fedtrain.image" . | quote }}
-        imagePullPolicy: {{ include "fedtrain.pullPolicy" .Values.image }}
+        {{- include "fedtrain.container" (list . "gateway") | nindent 8 }}
         command: [python, -P, -m, fedoperator.sites.gateway]
         args:
         - --namespace={{ $namespace }}
@@ -48,37 +34,10 @@ spec:
         ports:
         - {name: sites, containerPort: {{ $port }}}
         - {name: metrics, containerPort: {{ .Values.metrics.port }}}
-        livenessProbe:
-          httpGet: {path: /healthz, port: metrics}
-          periodSeconds: 10
-          timeoutSeconds: 5
-          failureThreshold: 3
-          initialDelaySeconds: 10
-        readinessProbe:
-          httpGet: {path: /readyz, port: metrics}
-          periodSeconds: 5
-          timeoutSeconds: 5
-        resources:
-          {{- toYaml .Values.gateway.resources | nindent 10 }}
-        securityContext:
-          {{- include "fedtrain.containerSecurity" . | nindent 10 }}
-        terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - {name: exchange, mountPath: /fedtrain}
       volumes:
       - {name: exchange, persistentVolumeClaim: {claimName: fedtrain-sites}}
-      {{- with default .Values.nodeSelector .Values.gateway.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.gateway.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with default .Values.tolerations .Values.gateway.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -2,6 +2,7 @@
 {{- include "fedtrain.refuse" . }}
 {{- $name := printf "%s-agent" (include "fedtrain.fullname" .) }}
 {{- $secret := default $name .Values.site.secretName }}
+{{- $egress := include "fedtrain.egressMode" (list . "agent") }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -9,6 +10,9 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "fedtrain.siteLabels" . | nindent 4 }}
+  {{- with $egress }}
+  annotations: {fedtrain.dev/egress: {{ . }}}
+  {{- end }}
 spec:
   # Two agents would do the same work. Jobs go on while a new pod replaces the old one.
   replicas: 1
@@ -18,34 +22,13 @@ spec:
       {{- include "fedtrain.siteSelector" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "fedtrain.siteSelector" . | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with .Values.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
+    {{- include "fedtrain.pod" (list . "agent") | trimPrefix "\n" | nindent 4 }}
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 15
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        {{- include "fedtrain.podSecurity" . | nindent 8 }}
-        {{- with .Values.site.fsGroup }}
-        fsGroup: {{ . }}
-        fsGroupChangePolicy: OnRootMismatch
-        {{- end }}
       containers:
       - name: agent
-        image: {{ include "fedtrain.image" . | quote }}
-        imagePullPolicy: {{ include "fedtrain.pullPolicy" .Values.image }}
+        {{- include "fedtrain.container" (list . "agent") | nindent 8 }}
         command: [python, -P, -m, fedoperator.sites.agent]
         args:
         - --url={{ .Values.site.gateway }}
@@ -54,7 +37,7 @@ spec:
         - --folder=/site
         - --secret=/secret
         - --log-level={{ .Values.logLevel }}
-        {{- with .Values.site.fsGroup }}
+        {{- with include "fedtrain.fsGroup" (list . "agent") }}
         - --fs-group={{ . }}
         {{- end }}
         {{- if .Values.site.fastNetworks }}
@@ -73,11 +56,6 @@ spec:
         # The kubelet inserts the address of the agent's own API server.
         - {name: NO_PROXY, value: $(KUBERNETES_SERVICE_HOST)}
         {{- end }}
-        resources:
-          {{- toYaml .Values.site.resources | nindent 10 }}
-        securityContext:
-          {{- include "fedtrain.containerSecurity" . | nindent 10 }}
-        terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - {name: site, mountPath: /site}
         - {name: secret, mountPath: /secret, readOnly: true}
@@ -86,21 +64,6 @@ spec:
       - {name: site, persistentVolumeClaim: {claimName: fedtrain-site}}
       - {name: secret, secret: {secretName: {{ $secret | quote }}}}
       - {name: tmp, emptyDir: {sizeLimit: 64Mi}}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . | quote }}
-      {{- end }}
 {{- if not .Values.site.secretName }}
 ---
 # The site's key, which an upgrade keeps. The agent reads changes without a restart.
@@ -132,9 +95,7 @@ metadata:
     # How `fedtrain site log` reads the claim once the agent is uninstalled.
     {{- $reader := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
     {{- $_ := set $reader "containers" (list (dict "name" "agent" "image" (include "fedtrain.image" .))) }}
-    {{- with .Values.site.fsGroup }}
-    {{- $_ := set $reader "securityContext" (dict "fsGroup" (int64 .) "fsGroupChangePolicy" "OnRootMismatch") }}
-    {{- end }}
+    {{- $_ = set $reader "securityContext" (include "fedtrain.podSecurity" (list . "agent") | fromYaml) }}
     fedtrain.dev/reader: {{ toJson $reader | quote }}
   labels:
     {{- include "fedtrain.siteLabels" . | nindent 4 }}
@@ -174,7 +135,20 @@ spec:
   podSelector:
     matchLabels:
       {{- include "fedtrain.siteSelector" . | nindent 6 }}
+  {{- if eq $egress "restricted" }}
+  policyTypes: [Ingress, Egress]
+  egress:
+  {{- include "fedtrain.egress" . | nindent 2 }}
+  # The gateway and its proxy.
+  {{- /* As for the agent, all before a proxy's last @ is its user and password. */}}
+  {{- $proxy := regexReplaceAll "://.*@" (default "" .Values.site.proxy) "://" }}
+  {{- include "fedtrain.urlEgress" (list .Values.networkPolicy.gateway .Values.site.gateway $proxy) | nindent 2 }}
+  - to:
+    - podSelector:
+        matchLabels: {fedtrain.dev/site: {{ .Values.site.name | quote }}}
+  {{- else }}
   policyTypes: [Ingress]
+  {{- end }}
   ingress:
   - ports: [{protocol: TCP, port: 29402}]
   - ports: [{protocol: TCP, port: 29401}]
@@ -182,8 +156,9 @@ spec:
     - podSelector:
         matchLabels: {fedtrain.dev/role: network-check}
   {{- if .Values.site.resident }}
-  # The hub, from which resident pods get their tasks.
-  - ports: [{protocol: TCP, port: 7448}]
+  # The hub, from which resident pods get their tasks, and the tunnel of ambient Istio. The probe gets no
+  # tunnel, because it would lead to the forbidden port too.
+  - ports: [{protocol: TCP, port: 7448}, {protocol: TCP, port: 15008}]
     from:
     - podSelector:
         matchLabels: {fedtrain.dev/site: {{ .Values.site.name | quote }}, fedtrain.dev/resident: "true"}
@@ -204,7 +179,7 @@ spec:
     - podSelector:
         matchLabels:
           {{- include "fedtrain.siteSelector" . | nindent 10 }}
-    ports: [{protocol: TCP, port: 7448}]
+    ports: [{protocol: TCP, port: 7448}, {protocol: TCP, port: 15008}]
   {{- end }}
 ---
 # The participants' pods may connect only to each other and, with site.dns, to the DNS ports in the

@@ -60,6 +60,7 @@ subjects:
   namespace: {{ .Release.Namespace | quote }}
 ---
 {{- end }}
+{{- $egress := include "fedtrain.egressMode" (list . "tracker") }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -67,6 +68,9 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "fedtrain.trackerLabels" . | nindent 4 }}
+  {{- with $egress }}
+  annotations: {fedtrain.dev/egress: {{ . }}}
+  {{- end }}
 spec:
   # Never run two trackers. After a pause, the new one sends what is missing.
   replicas: 1
@@ -76,27 +80,13 @@ spec:
       {{- include "fedtrain.trackerSelector" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "fedtrain.trackerSelector" . | nindent 8 }}
-    spec:
+    {{- include "fedtrain.pod" (list . "tracker") | trimPrefix "\n" | nindent 4 }}
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 10
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        {{- include "fedtrain.podSecurity" . | nindent 8 }}
-        {{- with .Values.tracking.fsGroup }}
-        fsGroup: {{ . }}
-        fsGroupChangePolicy: OnRootMismatch
-        {{- end }}
       containers:
       - name: tracker
-        image: {{ include "fedtrain.imageOf" (list . .Values.tracking.image "tracker") | quote }}
-        imagePullPolicy: {{ include "fedtrain.pullPolicy" .Values.tracking.image }}
+        {{- include "fedtrain.container" (list . "tracker") | nindent 8 }}
         command: [python, -m, fedoperator.cli, track, --all]
         args:
         {{- if $everywhere }}
@@ -119,11 +109,6 @@ spec:
         {{- end }}
         {{- end }}
         {{- end }}
-        resources:
-          {{- toYaml .Values.tracking.resources | nindent 10 }}
-        securityContext:
-          {{- include "fedtrain.containerSecurity" . | nindent 10 }}
-        terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - {name: tmp, mountPath: /tmp}
         {{- if $tensorboard }}
@@ -134,14 +119,27 @@ spec:
       {{- if $tensorboard }}
       - {name: tensorboard, persistentVolumeClaim: {claimName: {{ .Values.tracking.tensorboard.claimName | quote }}}}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+{{- if eq $egress "restricted" }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "fedtrain.trackerLabels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "fedtrain.trackerSelector" . | nindent 6 }}
+  policyTypes: [Egress]
+  egress:
+  {{- include "fedtrain.egress" . | nindent 2 }}
+  {{- if $mlflow }}
+  # The MLflow server.
+  {{- include "fedtrain.urlEgress" (list .Values.networkPolicy.mlflow $mlflow) | nindent 2 }}
+  {{- end }}
+{{- end }}
 {{- end }}
 {{- if and .Values.crds.enabled (not .Values.site.name) (not (and $mlflow $tensorboard)) }}
 ---

@@ -48,6 +48,12 @@ OTHERWISE: dict[str, Any] = {
     "jobRetention": "24h",
     "networkPolicy.apiServer.cidrs": ["192.0.2.1/32", "2001:db8::1/128"],
     "networkPolicy.apiServer.ports": [16443],
+    "networkPolicy.gateway.cidrs": ["198.51.100.0/24"],
+    "networkPolicy.gateway.ports": [8443],
+    "networkPolicy.mlflow.cidrs": ["203.0.113.0/24"],
+    "networkPolicy.mlflow.ports": [5000],
+    "test.resources.requests": {"cpu": "20m", "memory": "48Mi"},
+    "test.resources.limits": {"cpu": "200m", "memory": "96Mi"},
     "resources.requests": {"cpu": 1, "memory": "1Gi"},
     "resources.limits": {"cpu": "2", "memory": "2Gi"},
     "terminationGracePeriodSeconds": 7,
@@ -169,12 +175,17 @@ def _all(switched: bool) -> Values:
 
 
 EVERYTHING = put_all(
-    _all(True), watch__clusterWide=False, metrics__podMonitor__enabled=False, site__name=""
+    _all(True),
+    openshift=False,
+    watch__clusterWide=False,
+    metrics__podMonitor__enabled=False,
+    site__name="",
 )
 """As many of the chart's settings as work together, with no value at its default."""
 
 OTHER_HALF = put_all(
     EVERYTHING,
+    openshift=True,
     watch__clusterWide=True,
     watch__namespace="",
     metrics__serviceMonitor__enabled=False,
@@ -220,7 +231,10 @@ CASES: dict[str, Values] = {
         tracking__fsGroup=None,
     ),
     "a tracker of TensorBoard alone": put_all(
-        {}, tracking__enabled=True, tracking__tensorboard__claimName="events"
+        {},
+        tracking__enabled=True,
+        tracking__tensorboard__claimName="events",
+        networkPolicy__enabled=True,
     ),
     "a gateway with a claim and a monitor": put_all(
         {},

@@ -27,44 +27,41 @@ kind: Pod
 metadata:
   name: {{ include "fedtrain.fullname" . }}-test
   namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "fedtrain.instance" . | nindent 4 }}
-    app.kubernetes.io/component: test
-    {{- include "fedtrain.about" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    # The pod stays until the next test, because `helm test --logs` reads its log at the end.
-    helm.sh/hook-delete-policy: before-hook-creation
-spec:
+{{- include "fedtrain.pod" (list . "test") }}
   restartPolicy: Never
   # The test also fails if the image cannot be pulled.
   activeDeadlineSeconds: 120
   automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.nodeSelector }}
-  nodeSelector:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.tolerations }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  securityContext:
-    {{- include "fedtrain.podSecurity" . | nindent 4 }}
   containers:
   - name: works
-    image: {{ include "fedtrain.image" . | quote }}
-    imagePullPolicy: {{ include "fedtrain.pullPolicy" .Values.image }}
+    {{- include "fedtrain.container" (list . "test") | nindent 4 }}
     command: [python, -m, fedoperator.cli.installed]
     args: [{{ include "fedtrain.fullname" . }}-replicas, {{ .Values.metrics.port | quote }}]
-    resources:
-      requests: {cpu: 10m, memory: 32Mi}
-      limits: {memory: 128Mi}
-    securityContext:
-      {{- include "fedtrain.containerSecurity" . | nindent 6 }}
-    terminationMessagePolicy: FallbackToLogsOnError
+{{- if .Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "fedtrain.fullname" . }}-test
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "fedtrain.instance" . | nindent 4 }}
+    app.kubernetes.io/component: test
+    {{- include "fedtrain.about" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "fedtrain.instance" . | nindent 6 }}
+      app.kubernetes.io/component: test
+  policyTypes: [Egress]
+  egress:
+  {{- include "fedtrain.dnsEgress" . | nindent 2 }}
+  - to:
+    - podSelector:
+        matchLabels:
+          {{- include "fedtrain.selector" . | nindent 10 }}
+    ports:
+    - {protocol: TCP, port: {{ .Values.metrics.port }}}
+    - {protocol: TCP, port: 15008}  # the tunnel of ambient Istio
+{{- end }}
 {{- end }}
