@@ -3,6 +3,7 @@ chart's values.
 """
 
 import functools
+import shutil
 from collections.abc import Callable
 
 import pytest
@@ -84,3 +85,31 @@ def test_the_notes_print_the_commands_that_a_release_test_runs(notes):
     assert list_commands(*site) == expected.SITE_COMMANDS
     found = list_commands(*site, "site.secretName=own")
     assert found == [expected.OWN_KEY_COMMAND, *expected.SITE_COMMANDS[1:]]
+
+
+SITE = "site.name=hospital,site.gateway=https://fed.test"
+
+
+@pytest.mark.parametrize(
+    ("given", "warns"),
+    [
+        ("openshift=false", True),
+        ("openshift=true", False),
+        ("trainingPods.securityAssignedBy=Platform", False),
+        ("trainingPods.securityAssignedBy=Platform,gateway.host=fed.test", True),
+        (SITE, True),
+        (f"{SITE},site.fsGroup=null", False),
+    ],
+)
+def test_on_openshift_the_notes_name_the_value_while_a_pod_needs_it(helm, tmp_path, given, warns):
+    # Only `helm template` can pretend that an API exists, and it prints no notes.
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    document = 'notes: {{ include "fedtrain/templates/NOTES.txt" . | quote }}'
+    (chart / "templates/notes.yaml").write_text(document)
+    words = ("--api-versions=security.openshift.io/v1", "--show-only=templates/notes.yaml")
+    said = helm("template", "fedtrain", chart, f"--set=crds.enabled=false,{given}", *words)
+    assert ("--set openshift=true" in said) == warns
+
+
+def test_a_restricted_agent_is_told_where_it_may_reach_the_api_server(notes):
+    assert "only on port 443 or 6443" in notes(SITE, "networkPolicy.enabled=true")

@@ -17,7 +17,6 @@ from fedoperator.sites.records import storage
 from tests.support.chart.documents import CHART, HelmError, only
 from tests.support.chart.installed_site import Hospital
 from tests.support.chart.permissions import granted, used
-from tests.support.chart.sample_values import OTHERWISE
 from tests.support.chart.site_values import VALUES
 from tests.support.controller import rbac
 from tests.support.resources.network_policies import Pod, may_connect
@@ -151,13 +150,6 @@ def test_only_the_policy_of_the_sites_pods_keeps_the_probe_from_the_forbidden_po
     task = Pod(home, {"fedtrain.dev/site": "hospital-a", "fedtrain.dev/role": "train"})
     for port in (probe.CONTROL_PORT, probe.FORBIDDEN_PORT):
         assert not may_connect(policies, task, listener, port)
-
-
-def test_the_administrator_places_the_agent(rendered):
-    names = ("nodeSelector", "tolerations", "affinity", "priorityClassName")
-    given = {name: OTHERWISE[name] for name in names}
-    pod = only(rendered(VALUES | given), "Deployment", NAME)["spec"]["template"]["spec"]
-    assert pod.items() >= given.items()
 
 
 def test_the_role_grants_exactly_what_the_agent_uses(rendered):

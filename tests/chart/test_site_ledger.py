@@ -22,6 +22,7 @@ def test_the_claim_says_how_to_read_it_without_the_agent(rendered):
     annotations = only(documents, "PersistentVolumeClaim", storage.CLAIM)["metadata"]["annotations"]
     settings = json.loads(annotations[saved_settings.ANNOTATION])
     pod = only(documents, "Deployment", "fedtrain-agent")["spec"]["template"]["spec"]
-    assert settings["containers"] == [{"name": "agent", "image": pod["containers"][0]["image"]}]
+    (reader,) = settings["containers"]
+    assert (reader["name"], reader["image"]) == ("agent", pod["containers"][0]["image"])
     assert settings["imagePullSecrets"] == pod["imagePullSecrets"]
     assert settings["securityContext"]["fsGroup"] == pod["securityContext"]["fsGroup"]

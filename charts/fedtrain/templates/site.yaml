@@ -94,7 +94,8 @@ metadata:
     helm.sh/resource-policy: keep
     # How `fedtrain site log` reads the claim once the agent is uninstalled.
     {{- $reader := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
-    {{- $_ := set $reader "containers" (list (dict "name" "agent" "image" (include "fedtrain.image" .))) }}
+    {{- $env := include "fedtrain.trainingPodsEnv" . | fromYamlArray }}
+    {{- $_ := set $reader "containers" (list (dict "name" "agent" "image" (include "fedtrain.image" .) "env" $env)) }}
     {{- $_ = set $reader "securityContext" (include "fedtrain.podSecurity" (list . "agent") | fromYaml) }}
     fedtrain.dev/reader: {{ toJson $reader | quote }}
   labels:

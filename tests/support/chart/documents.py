@@ -40,3 +40,10 @@ def only(documents: list[Document], kind: str, name: str = "fedtrain") -> Docume
     """The only document of the kind `kind` with the name `name`."""
     (found,) = (d for d in documents if d["kind"] == kind and d["metadata"]["name"] == name)
     return found
+
+
+def find_pods(documents: list[Document]) -> dict[str, Document]:
+    """All pods and pod templates, by their component."""
+    pods = [d["spec"]["template"] for d in documents if "template" in d.get("spec", {})]
+    pods += [d for d in documents if d["kind"] == "Pod"]
+    return {pod["metadata"]["labels"]["app.kubernetes.io/component"]: pod for pod in pods}
