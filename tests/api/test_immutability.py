@@ -60,7 +60,11 @@ REFUSED = (
     fixed("exchange", {"size": "2Gi"}),
     fixed("seed", 1),
     fixed("optimizerState", "Keep"),
-    fixed("security", {"runAsUser": None}),
+    fixed("network", {"policy": "None"}),
+    *(
+        dataclasses.replace(fixed("network", {name: [{"cidr": "192.0.2.0/24"}]}), says=name)
+        for name in ("egress", "allPodsEgress")
+    ),
     Change(
         "the trainer",
         {"trainer": BIGGER},

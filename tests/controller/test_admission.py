@@ -26,7 +26,12 @@ async def test_a_recipe_waits_for_an_image_and_keeps_the_one_it_started_with(har
     assert "trainingPods.recipesImage" in status["message"]
 
     await upgrade(harness, recipes_image="recipes:1", security_assigned_by="Platform")
-    await upgrade(harness, recipes_image="recipes:2", node_selector={"pool": "new"})
+    await upgrade(
+        harness,
+        recipes_image="recipes:2",
+        security_assigned_by="Platform",
+        node_selector={"pool": "new"},
+    )
     await harness.succeed_all()
     await harness.settle()
     status = await harness.status()

@@ -126,7 +126,7 @@ async def test_kueues_labels_are_pinned_and_reach_only_local_jobs(harness):
     named = {"kueue.x-k8s.io/queue-name": "named", "team": "radiology"}
     assert select(local["metadata"]) == kueue | named
     assert select(local["spec"]["template"]["metadata"]) == {"team": "radiology"}
-    assert (select(remote["metadata"]), remote["spec"]["suspend"]) == ({}, False)
+    assert (select(remote["metadata"]), remote["spec"]["suspend"]) == ({"team": "radiology"}, False)
 
 
 async def test_a_label_on_a_training_that_has_started_changes_nothing(harness):

@@ -278,7 +278,9 @@ def test_a_hub_that_stays_silent_is_given_up(
 ) -> None:
     monkeypatch.setattr(constants, "HF_HUB_DOWNLOAD_TIMEOUT", 0.5)
     hub.silent = route
-    with pytest.raises(UsageError, match="no answer within HF_HUB_DOWNLOAD_TIMEOUT"):
+    with pytest.raises(
+        UsageError, match="no answer within HF_HUB_DOWNLOAD_TIMEOUT, or HF_HUB_ETAG_TIMEOUT"
+    ):
         provide(a_training(), tmp_path)
 
 

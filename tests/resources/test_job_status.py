@@ -8,8 +8,10 @@ from fedoperator.resources.job_status import (
     detect_lost_node,
     needs_pods,
     next_pod_lost_at,
+    observe,
     read_job,
 )
+from fedoperator.resources.jobs import strip_large_fields
 from fedoperator.rounds.observed import Failure, WorkloadState
 from fedtrain.contract import Message
 from tests.support.resources.listings import a_condition, a_job, a_pod, by_policy
@@ -461,3 +463,43 @@ def test_a_claim_that_is_gone_or_going_is_passed_on_by_name(state):
     pod = a_pod({"waiting": {}}, "Pending")
     pod["status"]["conditions"] = [{"type": "PodScheduled", "status": "False", "message": message}]
     assert read_job(a_job(), [pod]).problem.missing_claim == "models"
+
+
+@pytest.mark.parametrize(
+    ("source", "reason", "counts"),
+    [
+        ("kyverno-admission", "PolicyViolation", False),
+        ("gatekeeper-audit", "AuditViolation", False),
+        ("fargate-scheduler", "LoggingDisabled", False),
+        ("job-controller", "FailedCreate", True),
+        ("volcano", "FailedScheduling", True),
+        ("kubelet", "FailedMount", True),
+        ("attachdetach-controller", "FailedAttachVolume", True),
+    ],
+)
+def test_only_those_who_start_a_pod_can_explain_why_it_waits(source, reason, counts):
+    pull = {"type": "Normal", "reason": "Pulling", "involvedObject": {"uid": "other"}}
+    for named in ({"source": {"component": source}}, {"reportingComponent": source}):
+        found = read_job(a_job(), [], [pull, {"type": "Warning", "reason": reason, **named}])
+        assert found.problem.reason == (reason if counts else "PullingImage")
+
+
+CRASHED = {"metadata": {}, "status": a_pod(75)["status"] | {"phase": "Failed"}}
+DELETED = CRASHED | {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "pods", "failure"),
+    [
+        ("kai-scheduler", [DELETED], Failure.FREE),
+        ("kai-scheduler", [], Failure.FREE),
+        ("kai-scheduler", [CRASHED, DELETED], Failure.COUNTED),  # a failed Job deletes the rest
+        ("kai-scheduler", None, Failure.COUNTED),  # not listed, and kept for its log
+        ("default-scheduler", [DELETED], Failure.COUNTED),
+    ],
+)
+def test_another_scheduler_may_preempt_by_deleting_pods(scheduler, pods, failure):
+    job = a_job(a_condition("Failed", "BackoffLimitExceeded"), nodes=2)
+    job["spec"]["template"] = {"spec": {"schedulerName": scheduler}}
+    strip_large_fields(job)
+    assert observe(job, pods, START).failure is failure

@@ -134,6 +134,16 @@ def test_ambient_istio_may_tunnel_only_to_the_hub():
         assert not may_connect(policies, one, other, 15008)
 
 
+def test_ambient_istio_may_probe_only_the_hubs_port():
+    policies, pods = made(a_resident_cluster(2, rounds=1).in_round(1))
+    hub, north = pods[Role.PREPARE, ""], pods[Role.TRAIN, "north"]
+    for address in ("169.254.7.127", "fd16:9254:7127:1337:ffff:ffff:ffff:ffff"):
+        kubelet = Pod("", None, address)
+        assert may_connect(policies, kubelet, hub, HUB_PORT)
+        assert not may_connect(policies, kubelet, hub, 22)
+        assert not may_connect(policies, kubelet, north, HUB_PORT)
+
+
 def test_the_sidecar_of_every_pod_can_be_given_its_control_plane():
     allowed = [{"cidr": "10.20.0.0/16", "ports": [15012]}]
     policies, pods = finished(network={"allPodsEgress": allowed})

@@ -6545,8 +6545,9 @@ spec:
                     type: boolean
                 type: object
               security:
-                description: 'User and groups of all pods of a training. Default: {"runAsUser": 65532,
-                  "runAsGroup": 65532, "fsGroup": 65532}.'
+                description: 'User and groups of all pods of a training. They can change until its
+                  first pod succeeds. Default: {"runAsUser": 65532, "runAsGroup": 65532, "fsGroup":
+                  65532}.'
                 properties:
                   assignedBy:
                     enum:
@@ -6747,8 +6748,9 @@ spec:
                     minItems: 1
                     type: array
                     description: 'Addresses that the Job which fetches model.base.hub may connect
-                      to, such as your mirror or proxy. No other pod may use them. Default: port 443
-                      of public addresses.'
+                      to, such as your mirror or proxy. No other pod may use them. They can change
+                      until the model is fetched. Default: the chart''s trainingPods.fetchEgress,
+                      or else port 443 of public addresses.'
                     x-kubernetes-list-type: atomic
                 type: object
                 default: {}
@@ -8136,9 +8138,9 @@ spec:
                 description: 'Image of the trainers that name none: the chart''s trainingPods.recipesImage
                   at the start.'
               podDefaults:
-                description: Defaults of the chart that the training keeps from its start. A training
-                  that started before version 0.4.0 has none, and takes only images and pull secrets
-                  from trainingPods.
+                description: Defaults of the chart that the training keeps once its first pod has
+                  succeeded. A training that started before version 0.4.0 has none, and takes only
+                  images and pull secrets from trainingPods.
                 properties:
                   securityAssignedBy:
                     description: Who chooses the pods' user and groups, unless spec.security does.
@@ -9123,14 +9125,26 @@ spec:
           message: cannot be changed once the training has started; undo the change, or create a new
             training (use another name, or delete this one first)
           fieldPath: .spec.seed
-        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.security == oldSelf.spec.security'
-          message: cannot be changed once the training has started; undo the change, or create a new
-            training (use another name, or delete this one first)
-          fieldPath: .spec.security
-        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || self.spec.network == oldSelf.spec.network'
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || ((has(self.spec.network.policy)
+            == has(oldSelf.spec.network.policy) && (!has(self.spec.network.policy) || self.spec.network.policy
+            == oldSelf.spec.network.policy)) && (has(self.spec.network.egress) == has(oldSelf.spec.network.egress)
+            && (!has(self.spec.network.egress) || self.spec.network.egress == oldSelf.spec.network.egress))
+            && (has(self.spec.network.allPodsEgress) == has(oldSelf.spec.network.allPodsEgress) &&
+            (!has(self.spec.network.allPodsEgress) || self.spec.network.allPodsEgress == oldSelf.spec.network.allPodsEgress)))'
           message: cannot be changed once the training has started; undo the change, or create a new
             training (use another name, or delete this one first)
           fieldPath: .spec.network
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || !has(oldSelf.status.base) ||
+            (has(self.spec.network.fetchEgress) == has(oldSelf.spec.network.fetchEgress) && (!has(self.spec.network.fetchEgress)
+            || self.spec.network.fetchEgress == oldSelf.spec.network.fetchEgress))'
+          message: cannot be changed once the base model has been fetched; undo the change
+          fieldPath: .spec.network.fetchEgress
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (oldSelf.status.round == 0
+            && (!has(oldSelf.status.preparedGeneration) || oldSelf.status.preparedGeneration == 0))
+            || self.spec.security == oldSelf.spec.security'
+          message: cannot be changed once a pod has made the training's folders; undo the change,
+            or create a new training
+          fieldPath: .spec.security
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (self.spec.rounds == 0) ==
             (oldSelf.spec.rounds == 0)'
           message: cannot be changed from or to 0 once the training has started, because participants

@@ -66,4 +66,5 @@ class Network(Model):
 
     fetch_egress: Annotated[list[Egress], Field(min_length=1, max_length=32)] | None = None
     """Addresses that the Job which fetches model.base.hub may connect to, such as your mirror or
-    proxy. No other pod may use them. Default: port 443 of public addresses."""
+    proxy. No other pod may use them. They can change until the model is fetched. Default: the
+    chart's trainingPods.fetchEgress, or else port 443 of public addresses."""

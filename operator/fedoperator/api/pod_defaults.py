@@ -1,7 +1,8 @@
 """The chart's `trainingPods`: what an administrator sets once for the pods of all trainings.
 
 Apart from the recipes image, these settings enter neither an offer nor the hash of a Job, so a
-change voids no consent and replaces no pod. values.yaml describes each field.
+change voids no consent and replaces no pod, except as `resources.corrections` says. values.yaml
+describes each field.
 """
 
 from collections.abc import Iterator

@@ -16,7 +16,7 @@ _IDS = ("run_as_user", "run_as_group", "fs_group")
 
 
 class Security(Model):
-    """User and groups of all pods of a training."""
+    """User and groups of all pods of a training. They can change until its first pod succeeds."""
 
     rules = (
         Rule(

@@ -180,7 +180,7 @@ Image = Annotated[str, Field(max_length=1024, title="text")]
 
 
 class PinnedDefaults(StatusModel):
-    """The defaults of the chart that a training keeps from its start."""
+    """The defaults of the chart that a training keeps once its first pod has succeeded."""
 
     security_assigned_by: AssignedBy = "Spec"
     """Who chooses the pods' user and groups, unless spec.security does."""
@@ -298,8 +298,9 @@ class TrainingStatus(StatusModel):
     """Image of the trainers that name none: the chart's trainingPods.recipesImage at the start."""
 
     pod_defaults: PinnedDefaults | None = None
-    """Defaults of the chart that the training keeps from its start. A training that started before
-    version 0.4.0 has none, and takes only images and pull secrets from trainingPods."""
+    """Defaults of the chart that the training keeps once its first pod has succeeded. A training
+    that started before version 0.4.0 has none, and takes only images and pull secrets from
+    trainingPods."""
 
     operator: ShortText | None = None
     """The operator that runs the training, as namespace/name. Other operators leave it alone,
@@ -398,6 +399,11 @@ class TrainingStatus(StatusModel):
     @property
     def terminal(self) -> bool:
         return self.phase in ("Succeeded", "Failed")
+
+    @property
+    def has_prepared(self) -> bool:
+        """Whether the first pod has made the training's folders, which belong to its user."""
+        return self.prepared_generation > 0 or self.round > 0
 
     @property
     def has_ended_rounds(self) -> bool:

@@ -24,7 +24,7 @@ from fedoperator.controller.job_placement import JobPlacement
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import claims, jobs, network_policies, quotas
+from fedoperator.resources import claims, jobs, network_policies, pod_status, quotas
 from fedoperator.resources.metadata import Object, format_time, is_owned
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.rounds.plan import Event, Plan
@@ -242,7 +242,10 @@ class Committer:
     ) -> Problem | None:
         """Create what a workload needs besides its Job, NetworkPolicies first, or say why not.
         Objects in `rejected` have already failed in this commit and are not tried again."""
-        for document in jobs.build_shared_objects(workload, self._namespace, self._name_servers):
+        shared = jobs.build_shared_objects(
+            workload, self._namespace, self._name_servers, self._defaults
+        )
+        for document in shared:
             name = (document["kind"], document["metadata"]["name"])
             if name not in cache.shared_objects and name not in rejected:
                 outcome = await self.create_object(training, document, training.uid)
@@ -294,7 +297,8 @@ class Committer:
                 "reason": error.reason,
             }
             log.warning("failed to create object", extra={**extra, "error": str(error)})
-            return quotas.explain(Problem(reason=error.reason, message=str(error)[:2048]))
+            message = pod_status.add_user_remedy(str(error)[:2048])
+            return quotas.explain(Problem(reason=error.reason, message=message))
         if created:
             self._log_write("create", meta["namespace"], meta["name"], kind=document["kind"])
         return created

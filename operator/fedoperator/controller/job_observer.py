@@ -39,8 +39,9 @@ async def observe(
     workloads: list[WorkloadStatus] = []
     problems: list[Problem | None] = []
     for job in jobs:
-        own_pods = pods.get(job["metadata"]["uid"], [])
-        workload = job_status.observe(job, own_pods, now)
+        uid = job["metadata"]["uid"]
+        own_pods = pods.get(uid, [])
+        workload = job_status.observe(job, own_pods if uid in uids else None, now)
         if workload is None:
             continue
         is_waiting = workload.uid in needed and job_status.is_waiting(job, now)

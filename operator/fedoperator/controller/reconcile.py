@@ -32,6 +32,7 @@ from fedoperator.controller.work_queue import MIN_INTERVAL, Key, ReconcileResult
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.kube.volume_tracker import VolumeTracker
+from fedoperator.resources import corrections
 from fedoperator.resources.labels import is_user_copy
 from fedoperator.resources.metadata import Object, is_deleting, is_owned
 from fedoperator.rounds.decide import decide
@@ -141,6 +142,8 @@ class Reconciler:
         rounds = await self._read_rounds(training, cache, now)
         jobs = _owned_jobs(listed, training)
         observed, pod_lost_at = await self._observe(training, rounds, jobs, cache, now)
+        marked = corrections.mark_superseded(training, observed.workloads, self._defaults)
+        observed = replace(observed, workloads=marked)
 
         try:
             plan = decide(training, rounds, observed, now)
@@ -247,6 +250,7 @@ class Reconciler:
         status = training.status.replace(controller_image=self._controller_image)
         labels = stored["metadata"].get("labels")
         training = admission.pin_defaults(training.replace(status=status), self._defaults, labels)
+        training = admission.correct_pins(training, self._defaults)
         problems = list(admission.find_problems(training, self._defaults))
         if not problems:
             return training

@@ -30,11 +30,15 @@ UNSCHEDULED = frozenset({"Unschedulable", "SchedulerError", "NoScheduler"})
 """Reasons of a workload with a pod that has no node."""
 
 
-def observe(job: View, pods: Sequence[View], now: datetime) -> WorkloadStatus | None:
-    """Read a Job like `read_job`, and add the problems that only the passing of time reveals."""
+def observe(job: View, listed: Sequence[View] | None, now: datetime) -> WorkloadStatus | None:
+    """Read a Job like `read_job`, and add what only the passing of time or a missing pod reveals.
+    `listed` are its pods, or None if nobody has listed them."""
+    pods = listed or ()
     workload = read_job(job, pods)
     if workload is None:
         return None
+    if listed is not None:
+        workload = _detect_preemption(workload, job, listed)
     workload = detect_lost_node(workload, pods, now)
     if workload.state is WorkloadState.PENDING:
         stuck = pod_status.detect_stuck_sidecar(pods, workload.key.role, now)
@@ -80,6 +84,7 @@ def read_job(
         return None
     failed, succeeded = _final_conditions(job)
     ended_at = (failed or succeeded or {}).get("lastTransitionTime")
+    annotations = meta.get("annotations") or {}
     workload = WorkloadStatus(
         key=key,
         name=meta["name"],
@@ -89,7 +94,8 @@ def read_job(
         ended_at=datetime.fromisoformat(ended_at) if ended_at else None,
         deleting=is_deleting(job),
         resident=labels.is_resident(job),
-        spec_hash=(meta.get("annotations") or {}).get(labels.SPEC_HASH_ANNOTATION, ""),
+        spec_hash=annotations.get(labels.SPEC_HASH_ANNOTATION, ""),
+        settings_hash=annotations.get(labels.SETTINGS_HASH_ANNOTATION, ""),
     )
     if labels.is_remote(job):  # the site runs it even if a queue (Kueue) has suspended it
         return apply_progress(replace(workload, at_site=True), read_progress(job))
@@ -170,6 +176,23 @@ def _final_conditions(job: View) -> tuple[View | None, View | None]:
     true = {c["type"]: c for c in conditions if c["status"] == "True"}
     failed = true.get("FailureTarget") or true.get("Failed")
     return failed, true.get("SuccessCriteriaMet") or true.get("Complete")
+
+
+def _detect_preemption(workload: WorkloadStatus, job: View, pods: Sequence[View]) -> WorkloadStatus:
+    """Excuse a Job of another scheduler that has failed because its pods were deleted. KAI, for
+    example, preempts that way, without the condition DisruptionTarget."""
+    failed, _ = _final_conditions(job)
+    if workload.at_site or workload.failure is not Failure.COUNTED or failed is None:
+        return workload
+    scheduler = job["spec"].get("template", {}).get("spec", {}).get("schedulerName")
+    if scheduler in (None, "default-scheduler") or failed.get("reason") != "BackoffLimitExceeded":
+        return workload
+    # A pod that has failed by itself stays, whereas a deleted one goes once its Job has counted it.
+    kept = (pod for pod in pods if not is_deleting(pod))
+    if any((pod.get("status") or {}).get("phase") == "Failed" for pod in kept):
+        return workload
+    message = f"a pod was deleted, which is taken for a preemption by {scheduler}"
+    return TaskResult.from_failure(Failure.FREE, "Disrupted", message).apply_to(workload)
 
 
 def _nodes(job: View) -> int:

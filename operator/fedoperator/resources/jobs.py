@@ -6,6 +6,7 @@ Standard, unless its trainer sets ipcLock.
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 
 from fedoperator.api import API_VERSION
 from fedoperator.api import training as training_api
@@ -16,9 +17,10 @@ from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.api.trainer import Resources, TrainerFields, count_gpus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
-from fedoperator.resources import network_policies, pod_settings, volumes
+from fedoperator.resources import corrections, network_policies, pod_settings, volumes
 from fedoperator.resources.labels import (
     ATTEMPT_LABEL,
+    EGRESS_LABEL,
     INDEX_ANNOTATION,
     JOB_UID_LABEL,
     OFFER_ANNOTATION,
@@ -27,6 +29,7 @@ from fedoperator.resources.labels import (
     RESIDENT_LABEL,
     ROLE_LABEL,
     ROUND_LABEL,
+    SETTINGS_HASH_ANNOTATION,
     SITE_LABEL,
     SPEC_HASH_ANNOTATION,
     TRAINING_LABEL,
@@ -64,13 +67,16 @@ CONTAINER_SECURITY_CONTEXT: Object = {
 
 
 def build_shared_objects(
-    workload: Workload, operator_namespace: str, name_servers: Sequence[str] = ()
+    workload: Workload,
+    operator_namespace: str,
+    name_servers: Sequence[str] = (),
+    defaults: PodDefaults = BUILT_IN,
 ) -> list[Object]:
     """The objects that a workload's pods need besides their Job, and share with other workloads."""
     if workload.site is not None:
         return []
     training, prepares = workload.training, workload.key.role is Role.PREPARE
-    owned = network_policies.build_policies(workload, operator_namespace, name_servers)
+    owned = network_policies.build_policies(workload, operator_namespace, name_servers, defaults)
     if workload.trainer is not None:
         owned.append(_headless_service(workload))
     if workload.resident and prepares:
@@ -163,7 +169,7 @@ def build_job(
         "metadata": {
             "name": workload.name,
             "namespace": training.namespace,
-            "labels": dict(labels),
+            "labels": pod_settings.copy_labels(training) | labels,
             "annotations": {SPEC_HASH_ANNOTATION: resident_pods.hash_spec(training.spec, key)},
             "ownerReferences": [owner_reference(training)],
         },
@@ -172,16 +178,25 @@ def build_job(
         offer = json.dumps(Offer.from_workload(workload).to_document(), separators=(",", ":"))
         document["metadata"]["labels"][SITE_LABEL] = workload.site
         document["metadata"]["annotations"][OFFER_ANNOTATION] = offer
-        return {**document, "spec": _remote_job_spec(workload)}
+        return {**document, "spec": _remote_job_spec(workload, labels, controller_image, defaults)}
     document["metadata"]["labels"] = (training.status.labels or {}) | labels
     if (queue := training.queue) is not None:
         document["metadata"]["labels"][QUEUE_LABEL] = queue
     defaults = pod_settings.select_defaults(training, defaults)
     workload = pod_settings.add_default_resources(workload, defaults)
     settings = pod_settings.resolve_workload(workload, defaults)
-    metadata = {"labels": settings.labels | labels}
-    if annotations := settings.annotations | _kueue_topology_annotation(workload):
-        metadata["annotations"] = annotations
+    annotations = settings.annotations | _kueue_topology_annotation(workload)
+    settings = replace(settings, annotations=annotations)
+    if digest := corrections.hash_settings(training, key.role, defaults):
+        document["metadata"]["annotations"][SETTINGS_HASH_ANNOTATION] = digest
+    if key.role is Role.FETCH:
+        labels[EGRESS_LABEL] = digest
+    pod = {
+        **_pod_spec(workload, controller_image, defaults),
+        **_topology_spread(workload, labels),
+        **_pod_affinity(workload, labels),
+        **_scheduling_group(workload),
+    }
     return {
         **document,
         "spec": {
@@ -194,16 +209,7 @@ def build_job(
             "podReplacementPolicy": "Failed",
             "activeDeadlineSeconds": _time_limit(workload),
             "podFailurePolicy": {"rules": _failure_rules(key.role)},
-            "template": {
-                "metadata": metadata,
-                "spec": {
-                    **_pod_spec(workload, controller_image, defaults),
-                    **settings.spec,
-                    **_topology_spread(workload, labels),
-                    **_pod_affinity(workload, labels),
-                    **_scheduling_group(workload),
-                },
-            },
+            "template": pod_settings.build_template(settings, labels, pod),
         },
     }
 
@@ -216,24 +222,36 @@ def _time_limit(workload: Workload) -> int:
     return 2 * workload.trial_seconds + 60
 
 
-def _remote_job_spec(workload: Workload) -> Object:
-    """The spec of a remote Job, with a pod template only because the API server requires one."""
-    assert workload.trainer is not None, "only participants have a site"
-    pod: Object = {
-        "restartPolicy": "Never",
+def _remote_job_spec(
+    workload: Workload, labels: dict[str, str], controller_image: str, defaults: PodDefaults
+) -> Object:
+    """The spec of a remote Job, with a pod template only because the API server requires one.
+    Policies for pods also check that template, so it has the settings of an aggregator."""
+    spec = workload.training.spec
+    container = {
+        "name": str(workload.key.role),
+        "image": controller_image,
+        "resources": (spec.aggregation.resources or defaults.aggregation_resources).to_dict(),
+        "securityContext": {**CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
+    }
+    pod = {
         # If the API server does not know `managedBy`, Kubernetes makes the pod, but this gate keeps
         # the pod from starting.
         "schedulingGates": [{"name": REMOTE_SCHEDULING_GATE}],
-        "securityContext": POD_SECURITY_CONTEXT,
-        "containers": [
-            {
-                "name": str(workload.key.role),
-                "image": workload.trainer.image,
-                "securityContext": CONTAINER_SECURITY_CONTEXT,
-            }
-        ],
+        "containers": [container],
+        **_select_scheduling(spec, TrainerFields()),
     }
-    return {"managedBy": REMOTE_MANAGED_BY, "backoffLimit": 0, "template": {"spec": pod}}
+    settings = pod_settings.resolve_settings(workload.training, defaults)
+    template = pod_settings.build_template(settings, labels, pod)
+    return {"managedBy": REMOTE_MANAGED_BY, "backoffLimit": 0, "template": template}
+
+
+def _select_scheduling(spec: TrainingSpec, trainer: TrainerFields) -> Object:
+    """The fields that a pod takes as they are from its trainer, or else from spec.scheduling."""
+    usual = {} if spec.scheduling is None else spec.scheduling.to_dict()
+    given = usual | trainer.to_dict()
+    names = ("runtimeClassName", "priorityClassName", "schedulerName", "resourceClaims")
+    return {name: given[name] for name in names if given.get(name)}
 
 
 def _topology_spread(workload: Workload, labels: Object) -> Object:
@@ -286,10 +304,11 @@ def remove_pod_group(job: Object) -> None:
 
 def strip_large_fields(job: Object) -> None:
     """Drop the offer and most of the pod template from a listed Job, as they may take megabytes.
-    The fields that `build_pod_group` reads stay."""
+    The fields that `build_pod_group` and `job_status` read stay."""
     (job["metadata"].get("annotations") or {}).pop(OFFER_ANNOTATION, None)
     pod = job["spec"]["template"]["spec"]
-    kept = {name: pod[name] for name in ("schedulingGroup", "priorityClassName") if name in pod}
+    names = ("schedulingGroup", "priorityClassName", "schedulerName")
+    kept = {name: pod[name] for name in names if name in pod}
     job["spec"]["template"] = {"spec": kept}
 
 
@@ -363,23 +382,15 @@ def _pod_spec(workload: Workload, controller_image: str, defaults: PodDefaults) 
     trainer = workload.trainer or TrainerFields()
     sources, mounts = volumes.build_volumes(workload)
     pod: Object = {
-        "restartPolicy": "Never",
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
         "subdomain": workload.service,
         "containers": [_container(workload, controller_image, mounts, defaults)],
         "volumes": sources,
+        **_select_scheduling(workload.training.spec, trainer),
     }
-    scheduling = workload.training.spec.scheduling
-    usual = {} if scheduling is None else scheduling.to_dict()
-    given = usual | trainer.to_dict()
     if workload.checks_custom_strategy:
         pod["initContainers"] = [_strategy_check_container(workload.training.spec, defaults)]
         # It must not leave files in the /tmp, and so the HOME, of the container that follows.
         sources.append({"name": "strategy-tmp", "emptyDir": {}})
-    for name in ("runtimeClassName", "priorityClassName", "schedulerName", "resourceClaims"):
-        if given.get(name):
-            pod[name] = given[name]
     if trainer.termination_grace_period_seconds is not None:
         pod["terminationGracePeriodSeconds"] = trainer.termination_grace_period_seconds
     return pod

@@ -7,8 +7,11 @@ from collections.abc import Sequence
 from ipaddress import ip_network
 
 from fedoperator.api.network import Egress
+from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.training import Training
+from fedoperator.resources import corrections, pod_settings
 from fedoperator.resources.labels import (
+    EGRESS_LABEL,
     PARTICIPANT_LABEL,
     RESIDENT_LABEL,
     ROLE_LABEL,
@@ -49,7 +52,7 @@ the metadata services of clouds use."""
 
 
 def build_policies(
-    workload: Workload, operator_namespace: str, name_servers: Sequence[str] = ()
+    workload: Workload, operator_namespace: str, name_servers: Sequence[str], defaults: PodDefaults
 ) -> list[Object]:
     """The policies that must exist before a workload's pods, without ownerReferences."""
     training = workload.training
@@ -63,7 +66,7 @@ def build_policies(
         if workload.resident:
             found += [_allow_hub_ingress(training, operator_namespace), _allow_hub_egress(training)]
     elif workload.key.role is Role.FETCH:
-        found.append(_allow_model_fetch(training))
+        found.append(_allow_model_fetch(training, defaults))
     elif workload.trainer is not None and workload.nodes > 1:
         found.append(_allow_participant_peers(training, workload.key.participant))
     if workload.serves_progress:
@@ -100,19 +103,21 @@ def _allow_user_egress(training: Training) -> Object:
     return _policy(training, "outside", _participant_pods(training), egress=rules)
 
 
-def _allow_model_fetch(training: Training) -> Object:
+def _allow_model_fetch(training: Training, defaults: PodDefaults) -> Object:
     """Let the pod that fetches the base model reach the hub. Its addresses change, and a
     NetworkPolicy knows no host names, so by default the pod may use HTTPS to the whole internet."""
-    rules = _egress_rules(training.spec.network.fetch_egress or ())
+    rules = _egress_rules(pod_settings.resolve_fetch_egress(training, defaults))
     if not rules:
         to = [
             {"ipBlock": {"cidr": cidr, **({"except": list(private)} if private else {})}}
             for cidr, private in _INTERNET.items()
         ]
         rules = [{"to": to, "ports": [{"protocol": "TCP", "port": 443}]}]
-    return _policy(
-        training, "fetch", _training_pods(training, {ROLE_LABEL: str(Role.FETCH)}), egress=rules
-    )
+    # Policies add up, and the operator may not change them. So corrected addresses get a new
+    # policy, and the earlier one does not select the new pod.
+    digest = corrections.hash_settings(training, Role.FETCH, defaults)
+    pods = _training_pods(training, {ROLE_LABEL: str(Role.FETCH), EGRESS_LABEL: digest})
+    return _policy(training, f"fetch.{digest}", pods, egress=rules)
 
 
 def _egress_rules(egress: Sequence[Egress]) -> list[Object]:
@@ -155,9 +160,12 @@ def _allow_progress_polls(training: Training, operator_namespace: str) -> Object
 
 def _allow_hub_ingress(training: Training, operator_namespace: str) -> Object:
     clients = [{"podSelector": _participant_pods(training)}, _select_operator(operator_namespace)]
-    return _policy(
-        training, "hub", _hub_pods(training), ingress=[{"from": clients, "ports": _HUB_PORTS}]
-    )
+    probes = {
+        "from": [{"ipBlock": {"cidr": cidr}} for cidr in _ISTIO_PROBES],
+        "ports": [{"protocol": "TCP", "port": contract.HUB_PORT}],
+    }
+    rules = [{"from": clients, "ports": _HUB_PORTS}, probes]
+    return _policy(training, "hub", _hub_pods(training), ingress=rules)
 
 
 def _allow_hub_egress(training: Training) -> Object:
@@ -169,6 +177,9 @@ def _allow_hub_egress(training: Training) -> Object:
 
 _ISTIO_TUNNEL = 15008
 """The port through which ambient Istio tunnels all connections to a pod."""
+
+_ISTIO_PROBES = ("169.254.7.127/32", "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128")
+"""The addresses from which the kubelet's probes come under ambient Istio."""
 
 _HUB_PORTS = [{"protocol": "TCP", "port": port} for port in (contract.HUB_PORT, _ISTIO_TUNNEL)]
 

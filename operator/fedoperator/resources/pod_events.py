@@ -4,6 +4,16 @@ from collections.abc import Iterable, Sequence
 
 from fedoperator.resources.metadata import View
 
+_STARTING_COMPONENTS = frozenset(
+    {"kubelet", "attachdetach-controller", "persistentvolume-controller", "resource_claim"}
+)
+"""The parts of Kubernetes that a pod or a claim waits for."""
+
+_WAITING_REASONS = frozenset(
+    {"FailedCreate", "FailedScheduling", "Unschedulable", "FailedBinding", "ProvisioningFailed"}
+)
+"""The warnings of the Job controller, and of schedulers and provisioners, whose names vary."""
+
 
 def find_last_event(events: Iterable[View]) -> View | None:
     return max(events, key=_get_time, default=None)
@@ -15,7 +25,7 @@ def find_last_warning(events: Sequence[View], pods: Sequence[View] = ()) -> View
     Events outlive their causes, so a pod that only pulls a large image may still have the warning
     that it had no node or no volume.
     """
-    warnings = (event for event in events if event.get("type") == "Warning")
+    warnings = filter(_is_obstacle, events)
     return find_last_event(one for one in warnings if not _is_outdated(one, events, pods))
 
 
@@ -28,6 +38,15 @@ def find_unfinished_pull(events: Sequence[View]) -> View | None:
     container = _get_container(last)
     finished = (event for event in events if event.get("reason") == "Pulled")
     return None if container in map(_get_container, finished) else last
+
+
+def _is_obstacle(event: View) -> bool:
+    """Whether an event may be why its object waits. Others warn too, such as a policy that only
+    audits. A warning that names no source is taken at its word."""
+    if event.get("type") != "Warning":
+        return False
+    source = (event.get("source") or {}).get("component") or event.get("reportingComponent")
+    return not source or source in _STARTING_COMPONENTS or event.get("reason") in _WAITING_REASONS
 
 
 def _get_container(event: View) -> tuple[str, str]:

@@ -1,8 +1,10 @@
 """Combines a training's settings for its pods with the defaults of the chart."""
 
+import copy
 from dataclasses import dataclass, replace
 
 from fedoperator.api.field_types import SHARED_MEMORY_PATH, parse_quantity
+from fedoperator.api.network import Egress
 from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.recipe import build_command
 from fedoperator.api.scheduling import KUEUE_LABELS
@@ -29,6 +31,22 @@ class PodSettings:
     labels: dict[str, str]
     annotations: dict[str, str]
     spec: Object
+
+
+def build_template(settings: PodSettings, labels: dict[str, str], spec: Object) -> Object:
+    """The metadata and spec of any pod that fedtrain makes, given its own labels and fields."""
+    metadata = {"labels": settings.labels | labels}
+    if settings.annotations:
+        metadata["annotations"] = dict(settings.annotations)
+    pod = {
+        "restartPolicy": "Never",
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        **spec,
+        **copy.deepcopy(settings.spec),
+        "securityContext": POD_SECURITY_CONTEXT | settings.spec.get("securityContext", {}),
+    }
+    return {"metadata": metadata, "spec": pod}
 
 
 def resolve_settings(
@@ -87,6 +105,14 @@ def resolve_workload(workload: Workload, defaults: PodDefaults) -> PodSettings:
         # Without secrets of its own, the strategy's image may rely on the ServiceAccount's.
         runs_chart_image = workload.key.role is Role.PREPARE and bool(secrets)
     return resolve_settings(training, defaults, trainer, runs_chart_image=runs_chart_image)
+
+
+def resolve_fetch_egress(training: Training, defaults: PodDefaults) -> list[Egress]:
+    """The addresses to which the fetch of the base model is limited, if anybody names some."""
+    network = training.spec.network
+    if network.policy == "None":
+        return []
+    return network.fetch_egress or select_defaults(training, defaults).fetch_egress
 
 
 def add_default_resources(workload: Workload, defaults: PodDefaults) -> Workload:

@@ -6,6 +6,7 @@ full reason.
 
 import re
 import shlex
+import textwrap
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
@@ -39,6 +40,9 @@ _ABOUT_RESOURCES = re.compile(
     r"must specify|usage per|per (Container|Pod)|limit.*required|resources\.(requests|limits)"
 )
 """How a ResourceQuota, a LimitRange or a policy rejects the requests and limits of a pod."""
+
+_ABOUT_USER = re.compile("runAsUser|runAsGroup|fsGroup")
+"""How OpenShift's security context constraints, or a policy, reject the user or group of a pod."""
 
 
 def count_succeeded(pods: Iterable[View], role: Role) -> int:
@@ -92,6 +96,8 @@ def explain_pending(
             return problem
     if last := pod_events.find_last_warning(events, pods):
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
+        if last.get("reason") == "FailedCreate":
+            text = add_user_remedy(text, needs_deletion=role not in (None, Role.PREPARE))
         if role and last.get("reason") == "FailedCreate" and _ABOUT_RESOURCES.search(text):
             text += f"; {_locate_resources(role)}"
         return quotas.explain(Problem(reason=last.get("reason") or "Waiting", message=text))
@@ -103,6 +109,20 @@ def explain_pending(
             message = f"no scheduler has picked up pod {name}; is there one named {scheduler!r}?"
             return Problem(reason="NoScheduler", message=message)
     return None
+
+
+def add_user_remedy(refusal: str, *, needs_deletion: bool = False) -> str:
+    """Add the remedy to the refusal of a pod, if that is about its user or group. `needs_deletion`:
+    whether the pod has a Job that nobody replaces."""
+    if not _ABOUT_USER.search(refusal):
+        return refusal
+    remedy = "if the cluster assigns users, set `openshift: true` in the chart's values"
+    if needs_deletion:
+        remedy += "; then delete the Job if it is at a site, or else create the training again"
+    else:
+        remedy += ", and name no user or group in spec.security"
+    # OpenShift lists all of its constraints, which would push the remedy out of a status.
+    return f"{textwrap.shorten(refusal, 600)}; {remedy}"
 
 
 def detect_stuck_sidecar(pods: Iterable[View], role: Role, now: datetime) -> Problem | None:

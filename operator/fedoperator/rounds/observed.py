@@ -116,6 +116,8 @@ class WorkloadStatus:
         result: what the pod reported, or None if its termination message was lost.
         resident: whether the pods stay after their task and take further ones.
         spec_hash: `resident_pods.hash_spec` when the pods were created, or empty if unknown.
+        settings_hash: the same for `corrections.hash_settings`.
+        superseded: whether those settings were corrected since, so that its result does not count.
         queued: whether the Job waits in a queue, or a user has suspended it.
         queue: the LocalQueue in which Kueue manages the Job, whoever chose it, or empty.
         admitted_at: when that queue last let the Job start, or None while it has not started.
@@ -137,6 +139,8 @@ class WorkloadStatus:
     result: Mapping[str, Any] | None = None
     resident: bool = False
     spec_hash: str = ""
+    settings_hash: str = ""
+    superseded: bool = False
     queued: bool = False
     queue: str = ""
     admitted_at: datetime | None = None

@@ -216,7 +216,7 @@ def _describe(error: BaseException) -> str:
     causes = list(_list_causes(error))
     for cause in reversed(causes):
         if isinstance(cause, TimeoutError):
-            return "no answer within HF_HUB_DOWNLOAD_TIMEOUT"
+            return "no answer within HF_HUB_DOWNLOAD_TIMEOUT, or HF_HUB_ETAG_TIMEOUT for metadata"
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "the server's certificate is not trusted"
         if isinstance(cause, socket.gaierror):

@@ -6,7 +6,9 @@ from typing import Any
 
 from pydantic.alias_generators import to_camel
 
+from fedoperator.api.network import Network
 from fedoperator.api.personalization import Personalization
+from fedoperator.api.status import TrainingStatus
 from fedoperator.api.strategy import StrategySpec, cel_lacks_trait
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation.evaluation import cel_has_baseline
@@ -28,10 +30,13 @@ IMMUTABLE_FIELDS = (
     "personalization",
     "privacy",
     "seed",
-    "security",
-    "network",
 )
 """Fields that cannot change once the training has started, as that would be another training."""
+
+_FIXED_NETWORK = tuple(name for name in Network.model_fields if name != "fetch_egress")
+
+_SECURITY, _FETCH_EGRESS = "spec.security", "spec.network.fetchEgress"
+"""Facts about the cluster, which can be corrected until they have been used."""
 
 _OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy", "recipe"})
 
@@ -39,6 +44,11 @@ IMMUTABLE = (
     "cannot be changed once the training has started; undo the change, or create a new training "
     "(use another name, or delete this one first)"
 )
+_SECURITY_USED = (
+    "cannot be changed once a pod has made the training's folders; undo the change, or create a "
+    "new training"
+)
+_FETCH_EGRESS_USED = "cannot be changed once the base model has been fetched; undo the change"
 _NEEDS_SUSPEND = (
     "can change only while the training is suspended; set suspend: true with the change, then false"
 )
@@ -131,6 +141,14 @@ def transition_rules() -> Iterator[tuple[str, str, str]]:
         if name in _OPTIONAL:
             same = _cel_unchanged(field)
         yield field, f"{before} || {same}", IMMUTABLE
+    same = " && ".join(_cel_unchanged(_api_path(f"network.{name}")) for name in _FIXED_NETWORK)
+    yield "spec.network", f"{before} || ({same})", IMMUTABLE
+    same = _cel_unchanged(_FETCH_EGRESS)
+    yield _FETCH_EGRESS, f"{before} || !has(oldSelf.status.base) || {same}", _FETCH_EGRESS_USED
+    prepared = "oldSelf.status.preparedGeneration"
+    unused = f"(oldSelf.status.round == 0 && (!has({prepared}) || {prepared} == 0))"
+    same = f"self.{_SECURITY} == oldSelf.{_SECURITY}"
+    yield _SECURITY, f"{before} || {unused} || {same}", _SECURITY_USED
     same = "(self.spec.rounds == 0) == (oldSelf.spec.rounds == 0)"
     yield "spec.rounds", f"{before} || {same}", _ROUNDS_ACROSS_ZERO
     private = "(has(self.spec.privacy) && has(self.spec.privacy.budget))"
@@ -184,18 +202,31 @@ def is_equal(old: Any, new: Any) -> bool:
 
 
 def is_fixed(field: str, spec: TrainingSpec) -> bool:
-    """Whether a training that has started allows no change at all of the field with this path."""
+    """Whether only a new training allows a rejected change of the field with this path."""
     if field == "spec.rounds":
         return spec.budget is not None
-    return field == "spec.result" or field in map(_api_path, IMMUTABLE_FIELDS)
+    others = ("spec.result", "spec.network", _SECURITY, _FETCH_EGRESS)
+    return field in others or field in map(_api_path, IMMUTABLE_FIELDS)
+
+
+def find_late_corrections(
+    old: TrainingSpec, new: TrainingSpec, status: TrainingStatus
+) -> Iterator[tuple[str, str]]:
+    """(field, message) for each changed fact about the cluster that has already been used."""
+    if status.has_prepared and old.security != new.security:
+        yield _SECURITY, _SECURITY_USED
+    if status.base is not None and old.network.fetch_egress != new.network.fetch_egress:
+        yield _FETCH_EGRESS, _FETCH_EGRESS_USED
 
 
 def find_forbidden_changes(old: TrainingSpec, new: TrainingSpec) -> Iterator[tuple[str, str]]:
-    """(field, message) for each change that `transition_rules` rejects."""
+    """(field, message) for each other change that `transition_rules` rejects."""
     for name in IMMUTABLE_FIELDS:
         field = operator.attrgetter(name)
         if not is_equal(field(old), field(new)):
             yield _api_path(name), IMMUTABLE
+    if any(getattr(old.network, name) != getattr(new.network, name) for name in _FIXED_NETWORK):
+        yield "spec.network", IMMUTABLE
     if old.only_evaluates != new.only_evaluates:
         yield "spec.rounds", _ROUNDS_ACROSS_ZERO
     if new.budget is not None and old.rounds != new.rounds:

@@ -17,6 +17,7 @@ from fedoperator.api.field_types import SHARED_MEMORY_PATH
 from fedoperator.api.participant import Participant
 from fedoperator.api.pod_metadata import check_keys
 from fedoperator.api.recipe import Recipe
+from fedoperator.api.status import TrainingStatus
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import (
@@ -387,5 +388,10 @@ def _check_immutable(old: dict[str, Any] | None, new: TrainingSpec) -> Iterator[
     except pydantic.ValidationError:
         # If only an older version of fedtrain accepts the stored spec, every field may change.
         return
-    for field, message in immutability.find_forbidden_changes(before, new):
+    # The rest of the status may come from a later version.
+    known = {
+        name: status[name] for name in ("round", "preparedGeneration", "base") if name in status
+    }
+    late = immutability.find_late_corrections(before, new, TrainingStatus.model_validate(known))
+    for field, message in (*immutability.find_forbidden_changes(before, new), *late):
         yield FieldProblem(field, None, message, is_fixed=immutability.is_fixed(field, new))

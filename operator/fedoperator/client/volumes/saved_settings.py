@@ -24,8 +24,13 @@ def read_spec(claim: Document) -> Document:
 def select_settings(spec: Document, defaults: PodDefaults) -> PodSettings:
     """The settings with which a temporary pod runs like a pod with this spec."""
     wanted = ("imagePullSecrets", "nodeSelector", "tolerations", "securityContext")
+    selected = {name: spec[name] for name in wanted if spec.get(name)}
+    if defaults.supplemental_groups:
+        context = selected.get("securityContext", {})
+        groups = [*defaults.supplemental_groups, *context.get("supplementalGroups", ())]
+        selected["securityContext"] = context | {"supplementalGroups": list(dict.fromkeys(groups))}
     return PodSettings(
         labels=defaults.build_labels(is_strict=True),
         annotations=defaults.build_annotations(is_strict=True),
-        spec={name: spec[name] for name in wanted if spec.get(name)},
+        spec=selected,
     )

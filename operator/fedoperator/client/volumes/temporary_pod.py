@@ -5,7 +5,6 @@ meets the *restricted* Pod Security Standard, has no service account token, and 
 we fail to delete it.
 """
 
-import copy
 import functools
 import sys
 import time
@@ -19,7 +18,7 @@ from fedoperator.client.volumes import pod_exec
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import claims, jobs, placement, pod_status, volume_conflicts
-from fedoperator.resources.pod_settings import POD_SECURITY_CONTEXT, PodSettings
+from fedoperator.resources.pod_settings import PodSettings, build_template
 
 CONTAINER = "files"
 """Name of the pod's own container; webhooks may inject others."""
@@ -88,26 +87,15 @@ def build_pod(prefix: str, image: str, mounts: Sequence[Mount], settings: PodSet
         "securityContext": {**jobs.CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
         "volumeMounts": mounted,
     }
-    return {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {
-            "name": f"{_shorten(prefix)}-{uuid.uuid4().hex[:8]}",
-            "labels": settings.labels | LABELS,
-            "annotations": dict(settings.annotations),
-        },
-        "spec": {
-            **copy.deepcopy(settings.spec),
-            "securityContext": POD_SECURITY_CONTEXT | settings.spec.get("securityContext", {}),
-            "restartPolicy": "Never",
-            "activeDeadlineSeconds": LIFETIME,
-            "terminationGracePeriodSeconds": 0,
-            "automountServiceAccountToken": False,
-            "enableServiceLinks": False,
-            "containers": [container],
-            "volumes": volumes,
-        },
+    spec = {
+        "activeDeadlineSeconds": LIFETIME,
+        "terminationGracePeriodSeconds": 0,
+        "containers": [container],
+        "volumes": volumes,
     }
+    pod = build_template(settings, LABELS, spec)
+    pod["metadata"]["name"] = f"{_shorten(prefix)}-{uuid.uuid4().hex[:8]}"
+    return {"apiVersion": "v1", "kind": "Pod", **pod}
 
 
 def join_holders(

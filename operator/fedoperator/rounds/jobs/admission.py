@@ -28,6 +28,15 @@ def pin_defaults(
     return training.replace(status=status).with_pins()
 
 
+def correct_pins(training: Training, defaults: PodDefaults) -> Training:
+    """Let the chart choose again who assigns the pods' user, unless a pod has made the folders."""
+    status = training.status
+    if status.pod_defaults is None or status.has_prepared:
+        return training
+    pinned = status.pod_defaults.replace(security_assigned_by=defaults.security_assigned_by)
+    return training.replace(status=status.replace(pod_defaults=pinned))
+
+
 def find_problems(training: Training, defaults: PodDefaults) -> Iterator[Problem]:
     """Why a training from `pin_defaults` cannot have pods under these defaults."""
     yield from _check_image(training.spec)

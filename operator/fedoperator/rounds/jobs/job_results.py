@@ -82,6 +82,8 @@ def update_task(context: Context, role: Role, number: int, task: TaskStatus) -> 
     job = context.workloads.get(key)
     if job is None:
         return _explain_missing_job(context, key, task)
+    if job.superseded:
+        return retry.next_attempt(task) if task.is_live else task
     if job.state is WorkloadState.SUCCEEDED:
         result = job.result or {}
         digest = result_parsing.parse_digest(result.get("digest"))

@@ -116,6 +116,8 @@ def merge_reports(observed: Observed) -> dict[AttemptKey, WorkloadStatus]:
     jobs = {child.uid: child for child in observed.workloads if child.resident}
     for report in observed.reports:
         job = jobs.get(report.job_uid)
+        if job is not None and job.superseded:
+            continue
         known, own = _report_to_status(report, job), workloads.get(report.key)
         # After an edit of aggregation.shards, the hub and a Job may do the same aggregation.
         if known is not None and (known.finished or own is None or not own.finished):
@@ -161,6 +163,8 @@ def find_jobs(spec: TrainingSpec, observed: Observed, now: datetime) -> dict[str
     )
     alive = [c for c in observed.workloads if c.resident and not c.finished and not c.deleting]
     for job in sorted(alive, key=lambda child: (child.created_at, child.name)):
+        if job.superseded:
+            continue
         own = reports[job.uid, job.key.resident]
         tasks = [report.key for report in own if report.state is WorkloadState.READY]
         # A pod without a report is still at its first task, unless the hub has only just started.

@@ -130,8 +130,8 @@ def _add_remedy(error: hub_download.FetchError, secret: str | None) -> FedtrainE
             "HF_ENDPOINT, HTTPS_PROXY or ca.crt in a Secret (spec.model.base.secretName)"
         )
         network = (
-            "a private address or a port other than 443 needs a new training with "
-            "spec.network.fetchEgress"
+            "a private address or a port other than 443 must be in spec.network.fetchEgress, "
+            "which you can still change"
         )
         return TryAgain(error.reason, f"{error}; {remedy}; {network}")
     first = {
