@@ -65,7 +65,10 @@ spec:
                         when you delete the consent. Leave it out if you write the allowlist yourself;
                         the entry then counts until you remove it.
                     image:
-                      description: Image of the Jobs, as in spec.allow.image of the consent.
+                      description: Image of the Jobs, as in spec.allow.image of the consent, but in
+                        the repository of spec.give.trainer.imageRepository if that is set. The Jobs
+                        may also use the chart's trainingPods.recipesImage if it ends in the same
+                        digest.
                       maxLength: 512
                       minLength: 1
                       type: string

@@ -25,11 +25,20 @@ from fedoperator.sites.records.consent.coverage import parse_consent
 from fedtrain.contract import Message
 from tests.support.chart.installed_site import NAME, Hospital, try_job, wait_for
 from tests.support.controller import job_statuses
-from tests.support.sites.offers import an_offer
+from tests.support.sites.offers import PINNED, an_offer
 
 pytestmark = pytest.mark.apiserver
 
+DIGEST, OTHER_DIGEST = PINNED.partition("@")[2], "sha256:" + "7" * 64
+RECIPES = f"harbor.example/recipes:v1@{OTHER_DIGEST}"
+OWN = {
+    "imageRepository": "harbor.example:5000/copies/digits",
+    "schedulerName": "kai",
+    "resources": {"limits": {"nvidia.com/mig-1g.10gb": 4, "cpu": 2}},
+}
 DEFAULTS = {
+    "recipesImage": RECIPES,
+    "supplementalGroups": [1000740000],
     "imagePullSecrets": [{"name": "mirror"}],
     "nodeSelector": {"pool": "training"},
     "tolerations": [{"key": "training", "operator": "Exists"}],
@@ -54,6 +63,8 @@ def hospital(kubectl, helm, tmp_path_factory):
     made.install("--set=crds.enabled=false", f"--values={values}")
     made.write_consent(give={"data": {"claimName": "ct-scans"}, "scratch": {"claimName": "state"}})
     made.write_consent("added.hospital-a", {"trainer": ADDED})
+    made.write_consent("own.hospital-a", {"trainer": OWN})
+    made.write_consent("recipe.hospital-a", {}, image=f"far.example/recipes@{OTHER_DIGEST}")
     made.update_allowlist()
     for name, more in (("fedtrain-site", {"volumeName": "disk"}), ("ct-scans", {})):
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
@@ -140,6 +151,47 @@ def test_a_consent_cannot_add_what_the_chart_does_not_list(hospital):
         assert f".{name}" in try_job(hospital.agent, job)
 
 
+def get_pod(job):
+    return job["spec"]["template"]["spec"]
+
+
+@pytest.mark.promise
+def test_a_copy_runs_only_with_the_allowed_digest_and_from_the_owners_repository(hospital):
+    chart, repository = hospital.read_chart(), OWN["imageRepository"]
+    job = hospital.make_job(an_offer({"training": "own"}), "own.hospital-a", chart)
+    (container,) = get_pod(job)["containers"]
+    assert (container["image"], get_pod(job)["schedulerName"]) == (f"{repository}@{DIGEST}", "kai")
+    assert try_job(hospital.agent, job) == ""
+    for image in (f"{repository}@{OTHER_DIGEST}", f"{repository}:v1", f"other@{DIGEST}", RECIPES):
+        container["image"] = image
+        assert "another image" in try_job(hospital.agent, job)
+
+
+@pytest.mark.promise
+def test_the_charts_recipes_image_is_a_copy_and_alone_gets_the_releases_secrets(hospital):
+    chart = hospital.read_chart()
+    offer = an_offer({"training": "recipe"}, image=f"far.example/recipes@{OTHER_DIGEST}")
+    job = hospital.make_job(offer, "recipe.hospital-a", chart)
+    pod = get_pod(job)
+    assert pod["containers"][0]["image"] == RECIPES
+    assert pod["imagePullSecrets"] == [{"name": "mirror"}, {"name": "own"}]
+    assert try_job(hospital.agent, job) == ""
+    pod["containers"][0]["image"] = offer.trainer.image
+    assert "imagePullSecrets" in try_job(hospital.agent, job)
+    del pod["imagePullSecrets"]  # as from an agent before 0.8.0
+    assert try_job(hospital.agent, job) == ""
+
+
+@pytest.mark.promise
+def test_pods_have_only_the_supplemental_groups_of_the_sites_chart(hospital):
+    for job in (hospital.make_job(chart=hospital.read_chart()), hospital.make_probe(ADDRESS)):
+        groups = get_pod(job)["securityContext"]["supplementalGroups"]
+        assert groups == DEFAULTS["supplementalGroups"]
+        assert try_job(hospital.agent, job) == ""
+        groups.append(4000)
+        assert "trainingPods.supplementalGroups" in try_job(hospital.agent, job)
+
+
 def add_pod(hospital, pod, status, **spec):
     path, name = hospital.owner.core_path("pods"), pod["metadata"]["name"]
     hospital.owner.post(path, pod | {"spec": pod["spec"] | spec})
@@ -208,6 +260,30 @@ def test_the_consent_names_an_unbound_claim_until_the_job_is_gone(hospital, cach
     assert "ClaimUnbound: PersistentVolumeClaim 'ct-scans'" in read_waiting(runner, cache, tmp_path)
     runner.stop(runner.statuses()[an_offer().id])
     assert read_waiting(runner, cache, tmp_path) is None
+
+
+@pytest.mark.parametrize("is_stuck", [True, False])
+def test_new_settings_replace_only_a_job_that_cannot_start(hospital, cache, tmp_path, is_stuck):
+    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+    pod = job_statuses.pod(start_task(runner, cache), uuid.uuid4().hex[:5])
+    state = {"waiting": {"reason": "ErrImagePull"}} if is_stuck else {"running": {}}
+    status = {
+        "conditions": [{"type": "PodScheduled", "status": "True"}],
+        "containerStatuses": [{"name": "train", "image": PINNED, "state": state}],
+    }
+    add_pod(hospital, pod, status)
+    waiting = read_waiting(runner, cache, tmp_path) or ""
+    assert ("spec.give.trainer.imageRepository" in waiting) == is_stuck
+    runner.poll()
+    assert runner.statuses()
+
+    path = hospital.owner.resource_path("federatedconsents", NAME)
+    secrets = {"imagePullSecrets": [{"name": "mirror"}]}
+    hospital.owner.merge_patch(path, {"spec": {"give": {"trainer": secrets}}})
+    runner.poll()
+    runner.poll()
+    hospital.owner.merge_patch(path, {"spec": {"give": {"trainer": None}}})
+    assert bool(runner.statuses()) != is_stuck
 
 
 def find_probe(hospital):

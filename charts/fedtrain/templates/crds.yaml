@@ -689,6 +689,16 @@ spec:
                           RDMA pins memory. Pod Security admits that only at the level privileged.
                           As the pods do not run as root, a program also needs it as a file capability;
                           a higher memlock limit on the node needs neither.
+                      imageRepository:
+                        example: registry.example.com/fedtrain/recipes
+                        maxLength: 255
+                        pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?/)?[a-z0-9]([-._a-z0-9]*[a-z0-9])?(/[a-z0-9]([-._a-z0-9]*[a-z0-9])?)*$
+                        title: repository without a tag or digest
+                        type: string
+                        description: 'Repository with your copy of the image, without a tag or digest,
+                          because the digest is always that of spec.allow.image. Default: the chart''s
+                          trainingPods.recipesImage if it ends in that digest, and otherwise the training''s
+                          repository.'
                       imagePullSecrets:
                         items:
                           description: A Secret with registry credentials in the namespace of the
@@ -775,6 +785,43 @@ spec:
                         title: name of a Kubernetes object
                         type: string
                         description: PriorityClass of the pods.
+                      schedulerName:
+                        example: hospital-a-data
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        title: name of a Kubernetes object
+                        type: string
+                        description: 'Scheduler of the pods. Default: the cluster''s default scheduler.'
+                      resources:
+                        description: Requests and limits that replace the training's for the same
+                          resources. An accelerator, such as a MIG slice, replaces all of the training's.
+                          The number of ranks does not change.
+                        properties:
+                          requests:
+                            maxProperties: 16
+                            type: object
+                            description: Minimum amount of each resource that a pod needs.
+                            additionalProperties:
+                              anyOf:
+                              - type: integer
+                              - type: string
+                              maxLength: 32
+                              pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                              x-kubernetes-int-or-string: true
+                          limits:
+                            maxProperties: 16
+                            type: object
+                            description: Maximum amount of each resource that a pod may use. Set the
+                              number of GPUs here.
+                            additionalProperties:
+                              anyOf:
+                              - type: integer
+                              - type: string
+                              maxLength: 32
+                              pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                              x-kubernetes-int-or-string: true
+                        type: object
                       sharedMemory:
                         anyOf:
                         - type: integer
@@ -1539,6 +1586,16 @@ spec:
                               which RDMA pins memory. Pod Security admits that only at the level privileged.
                               As the pods do not run as root, a program also needs it as a file capability;
                               a higher memlock limit on the node needs neither.
+                          imageRepository:
+                            example: registry.example.com/fedtrain/recipes
+                            maxLength: 255
+                            pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?/)?[a-z0-9]([-._a-z0-9]*[a-z0-9])?(/[a-z0-9]([-._a-z0-9]*[a-z0-9])?)*$
+                            title: repository without a tag or digest
+                            type: string
+                            description: 'Repository with your copy of the image, without a tag or
+                              digest, because the digest is always that of spec.allow.image. Default:
+                              the chart''s trainingPods.recipesImage if it ends in that digest, and
+                              otherwise the training''s repository.'
                           imagePullSecrets:
                             items:
                               description: A Secret with registry credentials in the namespace of
@@ -1625,6 +1682,43 @@ spec:
                             title: name of a Kubernetes object
                             type: string
                             description: PriorityClass of the pods.
+                          schedulerName:
+                            example: hospital-a-data
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            title: name of a Kubernetes object
+                            type: string
+                            description: 'Scheduler of the pods. Default: the cluster''s default scheduler.'
+                          resources:
+                            description: Requests and limits that replace the training's for the same
+                              resources. An accelerator, such as a MIG slice, replaces all of the
+                              training's. The number of ranks does not change.
+                            properties:
+                              requests:
+                                maxProperties: 16
+                                type: object
+                                description: Minimum amount of each resource that a pod needs.
+                                additionalProperties:
+                                  anyOf:
+                                  - type: integer
+                                  - type: string
+                                  maxLength: 32
+                                  pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                                  x-kubernetes-int-or-string: true
+                              limits:
+                                maxProperties: 16
+                                type: object
+                                description: Maximum amount of each resource that a pod may use. Set
+                                  the number of GPUs here.
+                                additionalProperties:
+                                  anyOf:
+                                  - type: integer
+                                  - type: string
+                                  maxLength: 32
+                                  pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
+                                  x-kubernetes-int-or-string: true
+                            type: object
                           sharedMemory:
                             anyOf:
                             - type: integer
@@ -2512,7 +2606,10 @@ spec:
                         when you delete the consent. Leave it out if you write the allowlist yourself;
                         the entry then counts until you remove it.
                     image:
-                      description: Image of the Jobs, as in spec.allow.image of the consent.
+                      description: Image of the Jobs, as in spec.allow.image of the consent, but in
+                        the repository of spec.give.trainer.imageRepository if that is set. The Jobs
+                        may also use the chart's trainingPods.recipesImage if it ends in the same
+                        digest.
                       maxLength: 512
                       minLength: 1
                       type: string

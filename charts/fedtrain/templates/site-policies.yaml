@@ -69,6 +69,8 @@ spec:
     expression: {{ include "fedtrain.cel" (default list $allowed.annotations) }}
   - name: allowedAccounts
     expression: {{ include "fedtrain.cel" (default list $allowed.serviceAccounts) }}
+  - name: allowedGroups
+    expression: {{ include "fedtrain.cel" (default list (.Values.trainingPods).supplementalGroups) }}
   - name: agentImage
     expression: {{ include "fedtrain.cel" (include "fedtrain.image" .) }}
   - name: agentPullSecrets
@@ -96,7 +98,8 @@ spec:
         {{- if .Values.site.fastNetworks }}, 'resourceClaims'{{ end }}
       ])).map(f, 'spec.' + f) +
       variables.pod.?securityContext.orValue({}).filter(f, !(f in [
-        'runAsNonRoot', 'seccompProfile', 'runAsUser', 'runAsGroup', 'fsGroup', 'fsGroupChangePolicy'
+        'runAsNonRoot', 'seccompProfile', 'runAsUser', 'runAsGroup', 'fsGroup', 'fsGroupChangePolicy',
+        'supplementalGroups'
       ])).map(f, 'spec.securityContext.' + f) +
       variables.container.filter(f, !(f in [
         'name', 'image', 'imagePullPolicy', 'command', 'args', 'env', 'resources', 'volumeMounts',
@@ -110,6 +113,8 @@ spec:
     messageExpression: "'spec.template.' + variables.refused[0] + ': the agent must not set this field'"
   - expression: "!has(variables.pod.serviceAccountName) || variables.pod.serviceAccountName in variables.allowedAccounts"
     message: "spec.template.spec.serviceAccountName: the chart's trainingPods.allowed.serviceAccounts does not list it"
+  - expression: variables.pod.?securityContext.?supplementalGroups.orValue([]).all(id, id in variables.allowedGroups)
+    message: "spec.template.spec.securityContext.supplementalGroups: the chart's trainingPods.supplementalGroups does not list this group"
   # Pods stay with their ReadWriteOnce claims. An anti-affinity could keep other pods off a node.
   - expression: >-
       variables.pod.?affinity.orValue({}).all(f, f in ['podAffinity', 'nodeAffinity']) &&
@@ -224,6 +229,12 @@ spec:
   - name: volumes
     expression: variables.pod.?volumes.orValue([])
   {{- include "fedtrain.sitePodVariables" . | nindent 2 }}
+  - name: recipesImage
+    expression: {{ include "fedtrain.cel" (default "" (.Values.trainingPods).recipesImage) }}
+  - name: releasePullSecrets
+    expression: {{ include "fedtrain.cel" (default list .Values.imagePullSecrets) }}
+  - name: runsRecipesImage
+    expression: variables.pod.containers.all(c, c.image == variables.recipesImage)
   # The entry of the Job's consent, as a list of one or none. When a consent is deleted, the garbage
   # collector removes it from the owners of the allowlist, which voids its entry.
   - name: entries
@@ -236,7 +247,11 @@ spec:
   validations:
   - expression: size(variables.entries) == 1
     message: "metadata.ownerReferences: the allowlist has no entry for the Job's consent; the owner of the data can run `fedtrain allowlist`"
-  - expression: variables.entries.all(entry, variables.pod.containers.all(c, c.image == entry.image))
+  # The right digest is not enough, because a node would contact whichever registry the agent names.
+  - expression: >-
+      variables.entries.all(entry, variables.pod.containers.all(c, c.image == entry.image ||
+        (variables.runsRecipesImage && c.image.contains('@') &&
+          entry.image.endsWith(c.image.substring(c.image.lastIndexOf('@'))))))
     message: "spec.template.spec.containers[0].image: the allowlist has another image for the Job's consent"
   - expression: >-
       variables.entries.all(entry,
@@ -251,7 +266,8 @@ spec:
   - expression: >-
       variables.entries.all(entry,
         variables.pod.?imagePullSecrets.orValue([]).all(s,
-          s.name in entry.imagePullSecrets || variables.defaultPullSecrets.exists(one, one.name == s.name)))
+          s.name in entry.imagePullSecrets || variables.defaultPullSecrets.exists(one, one.name == s.name) ||
+          (variables.runsRecipesImage && variables.releasePullSecrets.exists(one, one.name == s.name))))
     message: "spec.template.spec.imagePullSecrets: the allowlist does not have this Secret for the Job's consent"
   - expression: >-
       variables.entries.all(entry,

@@ -53,6 +53,11 @@ def count_gpus(limits: Limits) -> int:
     return max(_select(limits, _WHOLE_GPUS).values(), default=shares)
 
 
+def is_known(name: str) -> bool:
+    """Whether a resource is certainly an accelerator."""
+    return any(kind.fullmatch(name) for kind in (_WHOLE_GPUS, _GPU_SHARES, _OTHER_ACCELERATORS))
+
+
 def find_guessed(limits: Limits) -> str | None:
     """The unknown resource that is taken for an accelerator, if the limits name no known one: the
     first by name with a count above 1, or else the first."""

@@ -34,7 +34,9 @@ class Entry(Model):
     you write the allowlist yourself; the entry then counts until you remove it."""
 
     image: Annotated[str, Field(min_length=1, max_length=512)]
-    """Image of the Jobs, as in spec.allow.image of the consent."""
+    """Image of the Jobs, as in spec.allow.image of the consent, but in the repository of
+    spec.give.trainer.imageRepository if that is set. The Jobs may also use the chart's
+    trainingPods.recipesImage if it ends in the same digest."""
 
     read_only_claims: Names = []
     """PersistentVolumeClaims that the Jobs may read: the consent's data and base model."""

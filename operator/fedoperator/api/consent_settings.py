@@ -16,9 +16,21 @@ from fedoperator.api.recipe_columns import ColumnRoles, Encoding
 from fedoperator.api.recipe_columns import Text as ColumnName
 from fedoperator.api.recipe_labels import LabelMap
 from fedoperator.api.secagg_rules import PartyIdentity
-from fedoperator.api.trainer import Labels, PullSecret, Toleration
+from fedoperator.api.trainer import Labels, PullSecret, Resources, Toleration
 
 _VARIABLE = "^[A-Za-z_][A-Za-z0-9_.-]*$"
+
+_HOST = "[A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?"
+_PATH_PART = "[a-z0-9]([-._a-z0-9]*[a-z0-9])?"
+Repository = Annotated[
+    str,
+    Field(
+        pattern=f"^({_HOST}/)?{_PATH_PART}(/{_PATH_PART})*$",
+        max_length=255,
+        title="repository without a tag or digest",
+        json_schema_extra={"example": "registry.example.com/fedtrain/recipes"},
+    ),
+]
 
 
 def _is_settable(name: str) -> bool:
@@ -29,6 +41,11 @@ class SiteTrainer(FastNetwork, PodIdentity):
     """Fields of spec.trainer that a site sets itself, instead of the training, on top of its own
     chart's trainingPods. Annotations that attach networks, resourceClaims and ipcLock need the
     chart's value site.fastNetworks."""
+
+    image_repository: Repository | None = None
+    """Repository with your copy of the image, without a tag or digest, because the digest is always
+    that of spec.allow.image. Default: the chart's trainingPods.recipesImage if it ends in that
+    digest, and otherwise the training's repository."""
 
     image_pull_secrets: (
         Annotated[list[PullSecret], Field(max_length=8, json_schema_extra=KEYED_BY_NAME)] | None
@@ -47,9 +64,23 @@ class SiteTrainer(FastNetwork, PodIdentity):
     priority_class_name: ObjectName | None = None
     """PriorityClass of the pods."""
 
+    scheduler_name: ObjectName | None = None
+    """Scheduler of the pods. Default: the cluster's default scheduler."""
+
+    resources: Resources | None = None
+    """Requests and limits that replace the training's for the same resources. An accelerator, such
+    as a MIG slice, replaces all of the training's. The number of ranks does not change."""
+
     shared_memory: Quantity | None = None
     """Size of /dev/shm. Default: 64 MiB, or with several GPUs in a pod, the chart's
     trainingPods.sharedMemoryPerGpu for each."""
+
+    def locate_image(self, allowed: str) -> str:
+        """The name of an allowed image, which always has a digest, in the owner's repository."""
+        _, separator, digest = allowed.rpartition("@")
+        if self.image_repository is None or not separator:
+            return allowed
+        return f"{self.image_repository}@{digest}"
 
 
 class Person(Model):

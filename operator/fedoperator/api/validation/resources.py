@@ -27,11 +27,11 @@ def find_problems(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
         else:
             given["trainer"] = spec.trainer.resources
     for path, resources in given.items():
-        for message in _check(resources or Resources()):
+        for message in find_mistakes(resources or Resources()):
             yield f"spec.{path}.resources", message
 
 
-def _check(resources: Resources) -> Iterator[str]:
+def find_mistakes(resources: Resources) -> Iterator[str]:
     requests, limits = resources.requests or {}, resources.limits or {}
     for name, amount in (requests | limits).items():
         is_extended = "/" in name and "kubernetes.io/" not in name

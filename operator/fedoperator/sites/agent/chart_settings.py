@@ -1,7 +1,7 @@
 """What the administrator of a site on a cluster has set for the pods of its tasks."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from fedoperator.api import fast_network
 from fedoperator.api.consent_settings import SiteTrainer
@@ -9,8 +9,10 @@ from fedoperator.api.consent_status import Blocker
 from fedoperator.api.pod_defaults import BUILT_IN, CHART_KEY, PodDefaults
 from fedoperator.api.security import Security
 from fedoperator.api.status import PinnedDefaults
-from fedoperator.api.trainer import TrainerFields
+from fedoperator.api.trainer import Resources, TrainerFields
 from fedoperator.api.training import Training
+from fedoperator.api.validation import resources
+from fedoperator.rounds.workloads import W
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.blockers import Reason
 
@@ -38,11 +40,30 @@ class ChartSettings:
         pinned = PinnedDefaults() if self.admits_defaults else None
         return training.replace(status=training.status.replace(pod_defaults=pinned))
 
+    def use_recipes_copy(self, workload: W) -> W:
+        """Run the chart's recipes image, with the release's pull secrets, if it is the workload's
+        image under another name. A tag proves nothing, because it can be moved."""
+        trainer, copy = workload.trainer, self.defaults.recipes_image
+        _, separator, digest = copy.rpartition("@")
+        if not separator or trainer is None or trainer.image is None:
+            return workload
+        if trainer.image == copy or not trainer.image.endswith(f"@{digest}"):
+            return workload
+        status = workload.training.status.replace(recipes_image=copy)
+        return replace(
+            workload,
+            training=workload.training.replace(status=status),
+            trainer=trainer.model_copy(update={"image": copy}),
+        )
+
     def find_refused(self, given: SiteTrainer) -> Iterator[Blocker]:
-        """What the owner gives to pods although the chart does not allow it."""
+        """What the owner gives to pods although the chart or Kubernetes does not allow it."""
         if given.has_fast_network and not self.has_fast_networks:
             yield blockers.build(Reason.SETTING_NEEDED, fast_network.OFF_AT_SITE)
-        trainer = TrainerFields.model_validate(given.to_dict())
+        if mistakes := list(resources.find_mistakes(given.resources or Resources())):
+            message = "the consent's spec.give.trainer.resources are invalid"
+            yield blockers.build(Reason.SETTING_NEEDED, message, details=mistakes[:8])
+        trainer = TrainerFields.model_validate(given.replace(image_repository=None).to_dict())
         if refused := list(self.defaults.find_refused(trainer, is_strict=True)):
             message = f"the consent adds more to the pods than the site's {CHART_KEY}.allowed lists"
             details = [f"spec.give.trainer.{name}: {text}" for name, text in refused[:8]]

@@ -41,6 +41,10 @@ UPLOADED = Progress(state="Succeeded")
 """The progress of a task whose output the gateway has confirmed."""
 REDACTED_MESSAGE = "see the site's log for details"
 """Sent instead of the site's own message, which may quote data or name paths, claims and nodes."""
+_REFUSED = (
+    "the site cannot create the task; to meet its cluster's rules, the owner can set "
+    f"imageRepository, resources or schedulerName in spec.give.trainer; {REDACTED_MESSAGE}"
+)
 _MESSAGES = {
     "SiteDiskFailed": f"the site's disk is full or broken; {REDACTED_MESSAGE}",
     "ModelDamaged": f"the global model arrived twice with a wrong digest; {REDACTED_MESSAGE}",
@@ -48,6 +52,12 @@ _MESSAGES = {
     "GPUsMissing": f"the task cannot use the GPUs that it needs; {REDACTED_MESSAGE}",
     "OutOfGpuMemory": f"a GPU ran out of memory, so use smaller batches; {REDACTED_MESSAGE}",
     NOT_CHARGED: f"the attempt failed before its privacy budget was charged; {REDACTED_MESSAGE}",
+    "ImagePullFailed": (
+        "the site cannot pull the image; its owner can name a copy in the consent's "
+        f"spec.give.trainer.imageRepository; {REDACTED_MESSAGE}"
+    ),
+    "JobRefused": _REFUSED,
+    "FailedCreate": _REFUSED,
     "Queued": "the site is running other tasks first",
     PREDICTABLE_NOISE: "the site refuses the noise of a fedtrain before 0.3.0; upgrade the image",
     RESTORED.reason: RESTORED.message,

@@ -53,9 +53,10 @@ from fedoperator.sites.records.ledger import overview
 from fedtrain.contract import DATA_ENV, is_disk_full
 
 _NEEDS_KUBERNETES = (
-    "podLabels, podAnnotations, serviceAccountName, resourceClaims and ipcLock need Kubernetes; "
-    "remove them from spec.give.trainer"
+    "imageRepository, schedulerName, resources, podLabels, podAnnotations, serviceAccountName, "
+    "resourceClaims and ipcLock need Kubernetes; remove them from spec.give.trainer"
 )
+_POD_FIELDS = ("image_repository", "scheduler_name", "resources", *OWNER_FIELDS)
 _UNSIGNED_WARNING = (
     "Your site was invited to sign its updates before, but this training has no roster, so the "
     "coordinator would see each of them."
@@ -300,7 +301,7 @@ class FileConsentStore(ConsentFolder):
 
     def check_site(self, offer: Offer, give: SiteSettings) -> Sequence[Blocker]:
         found = list(self._check_roster(offer))
-        if any(getattr(give.trainer, name) for name in OWNER_FIELDS):
+        if any(getattr(give.trainer, name) for name in _POD_FIELDS):
             found.insert(0, blockers.build(Reason.SETTING_NEEDED, _NEEDS_KUBERNETES))
         found += check_request(offer, give, self._find_terms(offer))
         if give.base_folder is None:

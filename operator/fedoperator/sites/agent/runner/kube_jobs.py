@@ -23,6 +23,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.namespace_cache import NamespaceCache
+from fedoperator.sites.agent.runner import stuck_jobs
 from fedoperator.sites.agent.runner.base import Host, Runner, is_misplaced
 from fedoperator.sites.agent.runner.workloads import RESIDENT_SUFFIX, Residence, build_pod_workload
 from fedoperator.sites.agent.unsent import leftovers, origins
@@ -47,12 +48,27 @@ class JobRunner(Runner):
     def poll(self) -> bool:
         self._namespace.refresh()
         if self._listed is not self._namespace.jobs:
-            found = ((_offer_id(job), self._read_status(job)) for job in self._namespace.jobs)
-            self._statuses = {name: replace(status, name=name) for name, status in found if status}
+            found = ((job, self._read_status(job)) for job in self._namespace.jobs)
+            self._statuses = {
+                _offer_id(job): replace(stuck_jobs.add_remedy(status, job), name=_offer_id(job))
+                for job, status in found
+                if status
+            }
             self._listed = self._namespace.jobs
         for status in self._statuses.values():
-            if is_misplaced(status):
-                self.stop(status)
+            if is_misplaced(status) or self._needs_new_settings(status):
+                self.stop(status)  # the agent then starts the same attempt again
+        return False
+
+    def _needs_new_settings(self, status: WorkloadStatus) -> bool:
+        """Whether a Job cannot start, and the owner has changed the settings for pods since."""
+        if not stuck_jobs.is_stuck(status):
+            return False
+        job = next(job for job in self._listed if job["metadata"]["uid"] == status.uid)
+        for owner in job["metadata"].get("ownerReferences") or ():
+            if document := self._namespace.consents.get(owner["name"]):
+                own = parse_consent(owner["name"], document)[0].spec.give.trainer
+                return stuck_jobs.is_outdated(job, own, self._chart)
         return False
 
     def statuses(self) -> Mapping[str, WorkloadStatus]:
@@ -72,14 +88,17 @@ class JobRunner(Runner):
 
     def create_job(self, offer: Offer, consent: Consent, residence: Residence | None) -> None:
         """Create the Job for a task; with a `residence`, its pods take further ones."""
+        own = consent.spec.give.trainer
         # A trial starts even if its consent has blockers.
-        if refused := "; ".join(list_lines(self._chart.find_refused(consent.spec.give.trainer))):
+        if refused := "; ".join(list_lines(self._chart.find_refused(own))):
             raise errors.RequestRejected(refused)
         owner = self._namespace.consents[consent.name]["metadata"]["uid"]
         workload = build_pod_workload(
             offer, consent.spec.give, self._namespace.name, self._chart.security
         )
         workload = replace(workload, training=self._chart.pin_defaults(workload.training))
+        if own.image_repository is None:
+            workload = self._chart.use_recipes_copy(workload)
         if residence is not None:
             workload = residence.apply_to(workload, offer, consent.spec.give)
         job = jobs.build_job(workload, "", self._chart.defaults)
@@ -94,7 +113,11 @@ class JobRunner(Runner):
         if workload.scratch is not None and offer.task.role.traits.reads_people:
             container = job["spec"]["template"]["spec"]["containers"][0]
             container["command"][:0] = self._build_sweep(Worker.from_offer(offer))
-        self._submit(job, owner)
+        stuck_jobs.record_settings(job, own, self._chart, is_trial=offer.trial_seconds is not None)
+        try:
+            self._submit(job, owner)
+        except errors.RequestRejected as error:
+            raise errors.RequestRejected(f"{error}; {stuck_jobs.REMEDY}") from error
 
     def _build_sweep(self, worker: Worker) -> list[str]:
         """What a pod with a scratch claim runs first. Only `JobHost` has the agent's records."""

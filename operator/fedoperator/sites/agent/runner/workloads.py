@@ -17,6 +17,7 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.ledger import copies
+from fedoperator.sites.agent.runner import own_resources
 from fedoperator.sites.records import base_cache
 from fedoperator.sites.records.consent import recipe_command
 from fedoperator.sites.records.storage import CLAIM
@@ -158,9 +159,13 @@ def _stand_in_training(offer: Offer, namespace: str, security: Security) -> Trai
 
 def _merge_trainer(offer: Offer, given: SiteSettings) -> TrainerFields:
     """The trainer that the offer asks for, with the fields that the site adds or replaces."""
-    own = {name: getattr(given.trainer, name) for name in given.trainer.model_fields_set}
+    replaced = given.trainer.model_fields_set - {"image_repository", "resources"}
+    own = {name: getattr(given.trainer, name) for name in replaced}
+    if offer.trainer.image is not None:
+        own["image"] = given.trainer.locate_image(offer.trainer.image)
     owners = {*given.env, CONFIRM_UNIT_ENV}
     requested = [one for one in offer.trainer.env or [] if one.name not in owners]
     env = [EnvVar(name=name, value=value) for name, value in given.env.items()]
     trainer = recipe_command.apply_answers(offer.trainer, given)
+    trainer = own_resources.apply(trainer, given.trainer.resources)
     return trainer.model_copy(update={**own, "env": [*requested, *env]})

@@ -97,7 +97,7 @@ def _make_entry(metadata: Object, spec: ConsentSpec) -> Entry:
     return Entry(
         name=metadata["name"],
         uid=metadata["uid"],
-        image=spec.allow.image,
+        image=give.trainer.locate_image(spec.allow.image),
         read_only_claims=[one.claim_name for one in (give.data, give.base) if one is not None],
         writable_claims=[] if give.scratch is None else [give.scratch.claim_name],
         secrets=[] if give.identity is None else [give.identity.secret_name],

@@ -290,6 +290,13 @@ def _describe_cluster_settings(give: SiteSettings) -> Iterator[Row]:
         yield "Scratch", f"the claim {give.scratch.claim_name}"
     if give.identity is not None:
         yield "Identity", f"the Secret {give.identity.secret_name}"
+    if repository := give.trainer.image_repository:
+        yield "Pulled from", f"{repository}, with the same digest"
+    if scheduler := give.trainer.scheduler_name:
+        yield "Scheduler", scheduler
+    if resources := give.trainer.resources:
+        for kind, amounts in resources.to_dict().items():
+            yield f"Own {kind}", _quote_pairs(amounts)
     if account := give.trainer.service_account_name:
         yield "Account", f"the ServiceAccount {account}, whose cloud credentials the script can use"
     if labels := _quote_pairs(give.trainer.pod_labels or {}):
