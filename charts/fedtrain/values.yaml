@@ -43,8 +43,8 @@ trainingPods:
   copiedLabels: []
   # Annotations for all pods.
   annotations: {}
-  # Who chooses the user and groups of a new training that doesn't set spec.security: Spec for
-  # 65532, or Platform. A site uses site.fsGroup instead.
+  # Who chooses the user and groups of a training that names none: Spec for 65532, or Platform. A
+  # training keeps this once its first pod has succeeded. A site uses site.fsGroup instead.
   securityAssignedBy: Spec
   # Further group IDs of all pods, such as the one that owns an NFS share.
   supplementalGroups: []

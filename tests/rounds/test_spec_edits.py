@@ -4,6 +4,8 @@ fields.
 
 from collections.abc import Callable
 
+from dataclasses import replace
+
 import pytest
 
 from fedtrain.contract import Role
@@ -83,3 +85,14 @@ def test_an_edit_of_a_finished_training_is_observed_and_has_no_effect():
     assert (event.reason, event.warning) == ("EditIgnored", True)
     assert "spec.model.from" in event.message
     assert "spec.output, give that training rounds: 0" in event.message
+
+
+def test_a_hub_whose_user_was_corrected_is_replaced_although_it_has_prepared():
+    cluster = a_resident_cluster(2, rounds=1).settle()
+    (first,) = cluster.jobs
+    cluster.mark_ready(first)
+    cluster.succeed(first)
+    cluster.jobs[first] = replace(cluster.jobs[first], superseded=True)
+    assert not cluster.settle().training.status.has_prepared
+    assert list(cluster.jobs) == [replace(first, attempt=2)]
+    assert cluster.run_to_end().training.status.phase == "Succeeded"

@@ -43,7 +43,7 @@ RESULT_MARKER = "model/round"
 CAVEATS_TAG = "fedtrain.model.caveats"
 
 State = Literal["Running", "Succeeded", "Failed", "Abandoned"]
-_NOT_TRACKED = frozenset({"exchange", "security", "network"})
+_NOT_TRACKED = frozenset({"exchange"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -157,11 +157,18 @@ def start(
         server.delete(server.core_path("pods", old["metadata"]["name"]))
     name = pod["metadata"]["name"]
     try:
-        server.post(server.core_path("pods"), pod)
+        _create(server, pod)
         _wait_until_running(server, name, timeout)
         yield functools.partial(pod_exec.execute, server, name, CONTAINER)
     finally:
         server.delete(server.core_path("pods", name))
+
+
+def _create(server: KubeClient, pod: Document) -> None:
+    try:
+        server.post(server.core_path("pods"), pod)
+    except ApiError as error:
+        raise ApiError(pod_status.add_user_remedy(str(error)), error.status) from error
 
 
 def _wait_until_running(server: KubeClient, name: str, timeout: float) -> None:

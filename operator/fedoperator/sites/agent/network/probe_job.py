@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from fedoperator.resources import jobs
 from fedoperator.resources.labels import ROLE_LABEL, SITE_LABEL
 from fedoperator.resources.metadata import Object
-from fedoperator.resources.pod_settings import PodSettings
+from fedoperator.resources.pod_settings import PodSettings, build_template
 from fedoperator.sites.agent.network import probe
 
 NAME = "fedtrain-network-check"
@@ -34,20 +34,8 @@ def build_job(site: str, namespace: str, image: str, address: str, settings: Pod
         "securityContext": {**jobs.CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
     }
     labels = {"app.kubernetes.io/managed-by": "fedtrain", ROLE_LABEL: ROLE}
-    template = {
-        "metadata": {
-            "labels": settings.labels | labels | {SITE_LABEL: site},
-            "annotations": settings.annotations,
-        },
-        "spec": {
-            **settings.spec,
-            "restartPolicy": "Never",
-            "automountServiceAccountToken": False,
-            "enableServiceLinks": False,
-            "terminationGracePeriodSeconds": 1,
-            "containers": [container],
-        },
-    }
+    pod = {"terminationGracePeriodSeconds": 1, "containers": [container]}
+    template = build_template(settings, labels | {SITE_LABEL: site}, pod)
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
