@@ -3,7 +3,6 @@ fields.
 """
 
 from collections.abc import Callable
-
 from dataclasses import replace
 
 import pytest

@@ -164,7 +164,7 @@ def _allow_hub_ingress(training: Training, operator_namespace: str) -> Object:
         "from": [{"ipBlock": {"cidr": cidr}} for cidr in _ISTIO_PROBES],
         "ports": [{"protocol": "TCP", "port": contract.HUB_PORT}],
     }
-    rules = [{"from": clients, "ports": _HUB_PORTS}, probes]
+    rules: list[Object] = [{"from": clients, "ports": _HUB_PORTS}, probes]
     return _policy(training, "hub", _hub_pods(training), ingress=rules)
 
 

@@ -97,7 +97,7 @@ def explain_pending(
     if last := pod_events.find_last_warning(events, pods):
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
         if last.get("reason") == "FailedCreate":
-            text = add_user_remedy(text, needs_deletion=role not in (None, Role.PREPARE))
+            text = add_user_remedy(text)
         if role and last.get("reason") == "FailedCreate" and _ABOUT_RESOURCES.search(text):
             text += f"; {_locate_resources(role)}"
         return quotas.explain(Problem(reason=last.get("reason") or "Waiting", message=text))
@@ -111,16 +111,14 @@ def explain_pending(
     return None
 
 
-def add_user_remedy(refusal: str, *, needs_deletion: bool = False) -> str:
-    """Add the remedy to the refusal of a pod, if that is about its user or group. `needs_deletion`:
-    whether the pod has a Job that nobody replaces."""
+def add_user_remedy(refusal: str) -> str:
+    """Add the remedy to the refusal of a pod, if that is about its user or group."""
     if not _ABOUT_USER.search(refusal):
         return refusal
-    remedy = "if the cluster assigns users, set `openshift: true` in the chart's values"
-    if needs_deletion:
-        remedy += "; then delete the Job if it is at a site, or else create the training again"
-    else:
-        remedy += ", and name no user or group in spec.security"
+    remedy = (
+        "if the cluster assigns users, set `openshift: true` in the chart's values (a training "
+        "keeps a user that spec.security names, or that has made its folders)"
+    )
     # OpenShift lists all of its constraints, which would push the remedy out of a status.
     return f"{textwrap.shorten(refusal, 600)}; {remedy}"
 
