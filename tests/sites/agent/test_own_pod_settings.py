@@ -40,6 +40,11 @@ def test_the_owners_resources_win_and_the_ranks_stay(own, requests, limits):
     assert workload.processes_per_node == 2
 
 
+def test_the_owner_can_add_to_the_longest_list_that_a_training_may_have():
+    offered = {"limits": {f"a.io/r{number}": 1 for number in range(16)}}
+    assert len(build({"resources": {"limits": {"cpu": 1}}}, resources=offered).trainer.limits) == 17
+
+
 def test_only_the_owner_learns_what_is_wrong_with_their_resources():
     own = SiteTrainer.model_validate({"resources": {"limits": {"memroy": "1Gi"}}})
     (blocker,) = ChartSettings().find_refused(own)

@@ -30,7 +30,7 @@ def _merge(offered: Resources, own: Resources) -> Resources:
     for name, request in own_requests.items():
         if name in limits and _exceeds(request, limits[name]):
             limits[name] = request
-    return Resources(
+    return offered.replace(
         requests=(requests | own_requests) or None, limits=(limits | own_limits) or None
     )
 

@@ -5,6 +5,7 @@ import json
 from dataclasses import replace
 
 from fedoperator.api.consent_settings import SiteTrainer
+from fedoperator.common.formatting import truncate
 from fedoperator.resources.job_status import UNSCHEDULED
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
@@ -16,8 +17,8 @@ _PULL_FAILED = "ImagePullFailed"
 _REASONS = {_PULL_FAILED, "FailedCreate", *UNSCHEDULED}
 
 REMEDY = (
-    "this site sets its pods' imageRepository, resources and schedulerName in the consent's "
-    "spec.give.trainer, and their defaults in its chart's trainingPods"
+    "a site's owner sets imageRepository, resources and schedulerName in the consent's "
+    "spec.give.trainer, and what all pods need in the chart's trainingPods"
 )
 
 
@@ -32,7 +33,7 @@ def add_remedy(workload: WorkloadStatus, job: Object) -> WorkloadStatus:
     problem = workload.problem
     if problem is None or not is_stuck(workload):
         return workload
-    message = f"{problem.message}; {REMEDY}"
+    message = f"{truncate(problem.message, 1700)}; {REMEDY}"
     if problem.reason == _PULL_FAILED:
         image = job["spec"]["template"]["spec"]["containers"][0]["image"]
         message = (
