@@ -119,13 +119,15 @@ def test_trainers_gain_no_way_out(rendered):
     assert not any(may_connect(after, RESIDENT, OUTSIDE, port) for port in ports)
 
 
+OLDER_CHARTS = [releases.RELEASES[number] for number in range(2, 9)]
+"""0.1.0 to 0.7.0, which have no egress rules for the agent and the tracker."""
+
+
 def list_upgrades():
-    for commit in releases.list_releases():
-        marks = () if commit == releases.LATEST else for_release
+    for commit in OLDER_CHARTS:
+        marks = () if commit == OLDER_CHARTS[-1] else for_release
         yield pytest.param(commit, VALUES, "agent", marks=marks, id=f"{commit}-agent")
-        yield pytest.param(
-            commit, COORDINATOR, "tracker", marks=for_release, id=f"{commit}-tracker"
-        )
+    yield pytest.param(OLDER_CHARTS[-1], COORDINATOR, "tracker", marks=for_release, id="tracker")
 
 
 @pytest.mark.apiserver

@@ -108,6 +108,13 @@ def test_one_value_leaves_all_users_and_groups_to_openshift(render_pods, openshi
     assert PodDefaults.from_json(text).security_assigned_by == ("Platform" if openshift else "Spec")
 
 
+def test_pods_that_share_a_volume_with_trainings_get_their_groups(render_pods):
+    groups = [5000, 1000740001]
+    for component, pod in render_pods({"trainingPods.supplementalGroups": groups}).items():
+        wanted = groups if component in ("gateway", "agent") else None
+        assert pod["spec"]["securityContext"].get("supplementalGroups") == wanted
+
+
 def test_temporary_pods_get_the_settings_even_once_the_agent_is_gone(rendered):
     values = {"openshift": True, "trainingPods.labels": {"cost-center": "research"}}
     installation = only(rendered(values), "ConfigMap", "fedtrain-installation")

@@ -64,6 +64,12 @@ fsGroup: {{ . }}
 {{- /* Also for a group that the cluster chooses, or the kubelet would walk the volume at every start. */}}
 fsGroupChangePolicy: OnRootMismatch
 {{- end }}
+{{- /* These two share their volume with the trainings' pods. */}}
+{{- if has (last .) (list "gateway" "agent") }}
+{{- with ((first .).Values.trainingPods).supplementalGroups }}
+supplementalGroups: {{ toJson . }}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{/* The group of a pod's volume. It is empty if there is no volume, or the cluster chooses the group. */}}
