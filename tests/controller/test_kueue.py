@@ -127,6 +127,8 @@ async def test_kueues_labels_are_pinned_and_reach_only_local_jobs(harness):
     assert select(local["metadata"]) == kueue | named
     assert select(local["spec"]["template"]["metadata"]) == {"team": "radiology"}
     assert (select(remote["metadata"]), remote["spec"]["suspend"]) == ({"team": "radiology"}, False)
+    # A LocalQueue named default still captures an offer, and charges its requests for each pod.
+    assert remote["spec"]["parallelism"] == 0
 
 
 async def test_a_label_on_a_training_that_has_started_changes_nothing(harness):

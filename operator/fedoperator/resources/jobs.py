@@ -235,15 +235,21 @@ def _remote_job_spec(
         "securityContext": {**CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
     }
     pod = {
-        # If the API server does not know `managedBy`, Kubernetes makes the pod, but this gate keeps
-        # the pod from starting.
+        # If anything makes a pod from this template, the gate keeps it from starting.
         "schedulingGates": [{"name": REMOTE_SCHEDULING_GATE}],
         "containers": [container],
         **_select_scheduling(spec, TrainerFields()),
     }
     settings = pod_settings.resolve_settings(workload.training, defaults)
     template = pod_settings.build_template(settings, labels, pod)
-    return {"managedBy": REMOTE_MANAGED_BY, "backoffLimit": 0, "template": template}
+    return {
+        "managedBy": REMOTE_MANAGED_BY,
+        # Kueue's default queue also captures this Job, and would reserve quota for each pod.
+        "parallelism": 0,
+        "completions": 1,
+        "backoffLimit": 0,
+        "template": template,
+    }
 
 
 def _select_scheduling(spec: TrainingSpec, trainer: TrainerFields) -> Object:
