@@ -12,6 +12,7 @@ from fedoperator.resources.job_status import (
     read_job,
 )
 from fedoperator.resources.jobs import strip_large_fields
+from fedoperator.resources.labels import SITE_LABEL
 from fedoperator.rounds.observed import Failure, WorkloadState
 from fedtrain.contract import Message
 from tests.support.resources.listings import a_condition, a_job, a_pod, by_policy
@@ -179,7 +180,7 @@ def test_an_eviction_for_a_limit_of_its_own_is_counted(ended, condition):
     assert (found.failure, found.problem.reason) == (Failure.COUNTED, "Evicted")
     assert found.problem.message == (
         'Usage of EmptyDir volume "scratch" exceeds the limit "1Gi"; write less, or raise that '
-        "limit of trainer"
+        "limit of trainer.resources"
     )
 
 
@@ -503,3 +504,28 @@ def test_another_scheduler_may_preempt_by_deleting_pods(scheduler, pods, failure
     job["spec"]["template"] = {"spec": {"schedulerName": scheduler}}
     strip_large_fields(job)
     assert observe(job, pods, START).failure is failure
+
+
+@pytest.mark.parametrize(
+    ("role", "site", "field"),
+    [
+        ("train", {SITE_LABEL: "north"}, "spec.give.trainer.resources"),
+        ("open", {SITE_LABEL: "north"}, "trainingPods.aggregationResources"),
+        ("open", {}, "trainingPods.aggregationResources"),
+    ],
+)
+def test_a_remedy_names_the_resources_that_its_reader_can_set(role, site, field):
+    def explain(conditions, status, events=()):
+        job = a_job_of(role, *conditions)
+        job["metadata"]["labels"] |= site
+        return read_job(job, [{"metadata": {}, "status": status}], events).problem.message
+
+    failed = a_condition("Failed", "BackoffLimitExceeded")
+    low = a_condition("DisruptionTarget", message="The node was low on resource: memory")
+    assert field in explain([failed], a_pod(137, reason="OOMKilled")["status"])
+    assert field in explain([failed], {"phase": "Failed", "reason": "Evicted"})
+    assert field in explain([DISRUPTED], {"conditions": [low]})
+    event = {"type": "Warning", "reason": "FailedCreate", "message": "must specify limits.cpu"}
+    refused = explain([], {}, [event])
+    assert field in refused
+    assert ("suspend" in refused or "delete the Job" in refused) == (not site)

@@ -76,7 +76,7 @@ class VolumeTracker:
         problem = workload.problem
         is_unscheduled = problem is not None and problem.reason in job_status.UNSCHEDULED
         events = [] if is_unscheduled else await self._cluster.list_job_events(job, pods)
-        workload = job_status.apply_events(workload, pods, events)
+        workload = job_status.apply_events(workload, job, pods, events)
         for pod in (p for p in pods if (p.get("status") or {}).get("phase") == "Pending"):
             if is_unscheduled and not pod["spec"].get("nodeName"):
                 return await self._explain_unscheduled(workload, pod)

@@ -68,11 +68,13 @@ def needs_events(workload: WorkloadStatus) -> bool:
 
 
 def apply_events(
-    workload: WorkloadStatus, pods: Sequence[View], events: Sequence[View]
+    workload: WorkloadStatus, job: View, pods: Sequence[View], events: Sequence[View]
 ) -> WorkloadStatus:
     if workload.queued:
         return queue_status.apply_events(workload, events)
-    return replace(workload, problem=pod_status.explain_pending(pods, events, workload.key.role))
+    in_site = labels.is_in_site(job)
+    problem = pod_status.explain_pending(pods, events, workload.key.role, in_site=in_site)
+    return replace(workload, problem=problem)
 
 
 def read_job(
@@ -107,12 +109,13 @@ def read_job(
         workload = replace(workload, admitted_at=datetime.fromisoformat(started))
     # An injected sidecar may fail the Job when it is stopped, although our containers succeeded.
     if failed and pod_status.count_succeeded(pods, key.role) < _nodes(job):
-        return pod_status.read_failure(failed, pods, key.role).apply_to(workload)
+        result = pod_status.read_failure(failed, pods, key.role, in_site=labels.is_in_site(job))
+        return result.apply_to(workload)
     if succeeded or failed:
         return pod_status.read_success(pods).apply_to(workload)
     if is_ready(job):
         return replace(workload, state=WorkloadState.READY)
-    return apply_events(workload, pods, events)
+    return apply_events(workload, job, pods, events)
 
 
 def apply_progress(workload: WorkloadStatus, progress: Progress) -> WorkloadStatus:

@@ -36,6 +36,11 @@ def is_remote(job: View) -> bool:
     return manager == REMOTE_MANAGED_BY
 
 
+def is_in_site(job: View) -> bool:
+    """Whether a site's agent has made the Job, in the site's own cluster."""
+    return bool(get_label(job, SITE_LABEL)) and not is_remote(job)
+
+
 def is_resident(job: View) -> bool:
     return get_label(job, RESIDENT_LABEL) == "true"
 

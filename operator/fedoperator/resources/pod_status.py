@@ -41,6 +41,8 @@ _ABOUT_RESOURCES = re.compile(
 )
 """How a ResourceQuota, a LimitRange or a policy rejects the requests and limits of a pod."""
 
+_CHART_RESOURCES = "the chart's trainingPods.aggregationResources"
+
 _ABOUT_USER = re.compile("runAsUser|runAsGroup|fsGroup")
 """How OpenShift's security context constraints, or a policy, reject the user or group of a pod."""
 
@@ -59,17 +61,20 @@ def read_success(pods: Sequence[View]) -> TaskResult:
     return TaskResult(WorkloadState.SUCCEEDED, problem, result)
 
 
-def read_failure(condition: View, pods: Sequence[View], role: Role) -> TaskResult:
-    """Explain the condition of a failed Job."""
+def read_failure(
+    condition: View, pods: Sequence[View], role: Role, *, in_site: bool = False
+) -> TaskResult:
+    """Explain the condition of a failed Job. With `in_site`, remedies are for a site's owner."""
+    resources = _name_resources(role, in_site)
     reason, text = condition.get("reason") or "Failed", condition.get("message") or ""
     # The Job controller gives the exit code that matched a failure rule only in its message.
     match = re.search(r"exit code (\d+)", text)
     code = int(match[1]) if match else None
     if reason == "PodFailurePolicy" and code is None:
-        return _read_disruption(pods, role, text)
+        return _read_disruption(pods, resources, text)
     if reason == "DeadlineExceeded":  # it ran for activeDeadlineSeconds after starting or resuming
         return TaskResult.from_failure(Failure.FREE, reason, text)
-    if code in (None, Exit.TRY_AGAIN) and (outcome := _read_kubelet_failure(pods, role)):
+    if code in (None, Exit.TRY_AGAIN) and (outcome := _read_kubelet_failure(pods, resources)):
         return outcome
     culprit = _first_failure(pods, code)
     if culprit and (last := _decode(culprit)):
@@ -82,15 +87,15 @@ def read_failure(condition: View, pods: Sequence[View], role: Role) -> TaskResul
         reason = culprit.get("reason") or "Error"
         text = f"a container ended with exit code {culprit['exitCode']} ({reason})"
         if reason == "OOMKilled":
-            text += f"; raise {_resources_field(role)}.resources.limits.memory"
+            text += f"; raise {resources}.limits.memory"
     return TaskResult.from_failure(Failure.COUNTED, reason, text)
 
 
 def explain_pending(
-    pods: Sequence[View], events: Sequence[View], role: Role | None = None
+    pods: Sequence[View], events: Sequence[View], role: Role | None = None, *, in_site: bool = False
 ) -> Problem | None:
     """Why a Job is not ready, according to its pods or else its last warning event. `role` is that
-    of its task, if it has one."""
+    of its task, if it has one, and `in_site` is as in `read_failure`."""
     for pod in pods:
         if problem := _explain_waiting_container(pod) or _explain_unschedulable(pod):
             return problem
@@ -99,7 +104,7 @@ def explain_pending(
         if last.get("reason") == "FailedCreate":
             text = add_user_remedy(text)
         if role and last.get("reason") == "FailedCreate" and _ABOUT_RESOURCES.search(text):
-            text += f"; {_locate_resources(role)}"
+            text += f"; {_locate_resources(role, in_site)}"
         return quotas.explain(Problem(reason=last.get("reason") or "Waiting", message=text))
     if pull := pod_events.find_unfinished_pull(events):
         return Problem(reason=PULLING_IMAGE, message=pull.get("message") or "")
@@ -220,7 +225,7 @@ def _first_failure(pods: Iterable[View], code: int | None) -> View | None:
     return min(failed, key=order, default=None)
 
 
-def _read_disruption(pods: Sequence[View], role: Role, default: str) -> TaskResult:
+def _read_disruption(pods: Sequence[View], resources: str, default: str) -> TaskResult:
     """Why a pod was evicted or preempted, which only the pod says, if it still exists."""
     conditions = (c for pod in pods for c in (pod.get("status") or {}).get("conditions") or ())
     texts = (c.get("message") for c in conditions if c["type"] == "DisruptionTarget")
@@ -228,13 +233,13 @@ def _read_disruption(pods: Sequence[View], role: Role, default: str) -> TaskResu
     if lacking := re.match(r"The node was low on resource: ([\w-]+)", text):
         remedy = "use fewer of them"  # inodes and process ids cannot be requested
         if lacking[1] in ("memory", "ephemeral-storage"):
-            field = f"{_resources_field(role)}.resources.requests.{lacking[1]}"
+            field = f"{resources}.requests.{lacking[1]}"
             remedy = f"set {field} to what the pod uses, so that it gets a node with enough"
         return TaskResult.from_failure(Failure.FREE, NODE_PRESSURE, f"{text.rstrip('.')}; {remedy}")
     return TaskResult.from_failure(Failure.FREE, "Disrupted", text)
 
 
-def _read_kubelet_failure(pods: Sequence[View], role: Role) -> TaskResult | None:
+def _read_kubelet_failure(pods: Sequence[View], resources: str) -> TaskResult | None:
     """Why a kubelet rejected or lost a pod, or evicted it for exceeding its storage limit."""
     for pod in pods:
         status, ended = pod.get("status") or {}, _exit_states([pod])
@@ -253,7 +258,7 @@ def _read_kubelet_failure(pods: Sequence[View], role: Role) -> TaskResult | None
                 )
         detail = (status.get("message") or "").strip()
         if evicted:
-            remedy = f"write less, or raise that limit of {_resources_field(role)}"
+            remedy = f"write less, or raise that limit of {resources}"
             return TaskResult.from_failure(
                 Failure.COUNTED, "Evicted", f"{detail.rstrip('.')}; {remedy}"
             )
@@ -295,19 +300,24 @@ def _completion_index(pod: View) -> int:
     return int(text) if re.fullmatch("[0-9]{1,9}", text) else 0
 
 
-def _locate_resources(role: Role) -> str:
-    """Where the user sets the requests and limits of pods with this role."""
-    chart = "the chart's trainingPods.aggregationResources"
+def _locate_resources(role: Role, in_site: bool) -> str:
+    """How the user corrects the requests and limits of a refused pod with this role."""
+    field = _name_resources(role, in_site)
+    if in_site:  # the agent then replaces the Job
+        return f"set this pod's resources in {field}"
     if role is Role.OPEN:
-        return f"set this pod's resources in {chart}, and delete the Job"
-    field = f"spec.{_resources_field(role)}.resources"
+        return f"set this pod's resources in {field}, and delete the Job"
     if role.traits.runs_script:
-        return f"suspend the training, and set this pod's resources in {field}"
-    return f"set this pod's resources in {field}, or for all trainings in {chart}"
+        return f"suspend the training, and set this pod's resources in spec.{field}"
+    return f"set this pod's resources in spec.{field}, or for all trainings in {_CHART_RESOURCES}"
 
 
-def _resources_field(role: Role) -> str:
-    """The field of the training's spec that sets the resources of pods with this role."""
+def _name_resources(role: Role, in_site: bool) -> str:
+    """The setting with the resources of pods with this role."""
+    if role is Role.OPEN:
+        return _CHART_RESOURCES
+    if in_site:
+        return "the consent's spec.give.trainer.resources"
     if role is Role.OUTPUT:
-        return "output"
-    return "trainer" if role.traits.runs_script else "aggregation"
+        return "output.resources"
+    return "trainer.resources" if role.traits.runs_script else "aggregation.resources"
