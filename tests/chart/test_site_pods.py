@@ -1,6 +1,7 @@
 """The agent's own code under the chart's Role and admission policies: defaults for pods, their
 volumes, and the network check. The tests act as the Job controller, scheduler and kubelet."""
 
+import contextlib
 import copy
 import functools
 import json
@@ -19,10 +20,15 @@ from fedoperator.resources import job_status, placement
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import namespace_cache
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
+from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.network import check, probe, probe_job
-from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.agent.runner.kube_jobs import JobHost, JobRunner
+from fedoperator.sites.agent.runner.local_hub import LocalHub
+from fedoperator.sites.agent.runner.resident import ResidentRunner
+from fedoperator.sites.records import storage
 from fedoperator.sites.records.consent.coverage import parse_consent
 from fedtrain.contract import Message
+from fedtrain.privacy import ledger
 from tests.support.chart.installed_site import NAME, Hospital, try_job, wait_for
 from tests.support.controller import job_statuses
 from tests.support.sites.offers import PINNED, an_offer
@@ -60,7 +66,7 @@ def hospital(kubectl, helm, tmp_path_factory):
     made = Hospital(kubectl, helm, f"site-{uuid.uuid4().hex[:8]}", tmp_path_factory.mktemp("site"))
     values = made.folder / "values.json"
     values.write_text(json.dumps({"trainingPods": DEFAULTS, "imagePullSecrets": [{"name": "own"}]}))
-    made.install("--set=crds.enabled=false", f"--values={values}")
+    made.install("--set=crds.enabled=false", "--set=site.resident=10m", f"--values={values}")
     made.write_consent(give={"data": {"claimName": "ct-scans"}, "scratch": {"claimName": "state"}})
     made.write_consent("added.hospital-a", {"trainer": ADDED})
     made.write_consent("own.hospital-a", {"trainer": OWN})
@@ -284,6 +290,57 @@ def test_new_settings_replace_only_a_job_that_cannot_start(hospital, cache, tmp_
     runner.poll()
     hospital.owner.merge_patch(path, {"spec": {"give": {"trainer": None}}})
     assert bool(runner.statuses()) != is_stuck
+
+
+def test_a_stuck_resident_job_is_replaced_without_a_failure_or_a_charge(hospital, cache, tmp_path):
+    budget = {"epsilon": 8, "delta": 1e-5, "rounds": 5}
+    offer, folder = (
+        replace(an_offer({"round": 4, "budget": budget}), resident=True),
+        RunDir(tmp_path),
+    )
+
+    def poll():
+        runner.poll()
+        assert ledgers.poll(runner.statuses()) == ""
+        assert not any(status.finished for status in runner.statuses().values())
+
+    def start():
+        consent = parse_consent(NAME, cache.consents[NAME])[0]
+        if (problem := ledgers.hand_out(offer, consent.spec.give)) is None:
+            storage.make_folders(folder, offer)
+            runner.start(offer, consent)
+        poll()
+        return problem
+
+    def give(trainer):
+        path = hospital.owner.resource_path("federatedconsents", NAME)
+        hospital.owner.merge_patch(path, {"spec": {"give": {"trainer": trainer}}})
+
+    with folder.lock("agent"), contextlib.ExitStack() as stack:
+        storage.prepare(folder)
+        host = JobHost(cache, "hospital-a", hospital.read_chart(), folder)
+        runner = ResidentRunner(host, folder, LocalHub(lambda: None), 60, print)
+        stack.callback(runner.close)
+        stack.callback(give, None)
+        ledgers = copies.LedgerCopies(folder, lambda *_: None, print, runner.has_processes)
+        assert start() is None
+        (first,) = cache.jobs
+        pod = add_pod(hospital, job_statuses.pod(first, "r"), unschedulable("Insufficient cpu"))
+        give({"schedulerName": "kai"})
+        poll()
+        poll()
+        assert not runner.statuses()
+        assert start().reason == copies.QUEUED  # the old pod could still begin
+        hospital.owner.delete(hospital.owner.core_path("pods", pod["metadata"]["name"]))
+        poll()
+        assert ledgers.find_refusal(offer.id) is None
+        assert start() is None
+        (second,) = cache.jobs
+        assert second["metadata"]["labels"] == first["metadata"]["labels"]
+        assert get_pod(second)["schedulerName"] == "kai"
+        assert host.statuses()[f"{offer.id}-resident"].uid == runner.statuses()[offer.id].uid
+        given = parse_consent(NAME, cache.consents[NAME])[0].spec.give
+        assert not ledger.read(copies.locate(tmp_path, offer, given).folder).updates
 
 
 def find_probe(hospital):

@@ -97,3 +97,10 @@ def test_only_the_owner_learns_which_label_the_chart_does_not_list(tmp_path):
     sent, kept = list_unmet(tmp_path, consent, consent, is_on=True)
     assert "oncology" not in sent
     assert "podLabels: ward=oncology is not allowed" in kept
+
+
+@pytest.mark.parametrize(("gpus", "waits"), [(3, True), (4, False)])
+def test_a_task_waits_until_the_owner_gives_each_rank_a_device(tmp_path, gpus, waits):
+    consent = giving(resources={"limits": {"nvidia.com/gpu": gpus}})
+    lines = list_unmet(tmp_path, consent, consent, is_on=False)
+    assert ["spec.give.trainer.resources" in line for line in lines] == [True] * waits

@@ -1,5 +1,8 @@
 """A site chooses where its image comes from and how it is scheduled, but not what runs."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pydantic
 import pytest
 
@@ -7,10 +10,15 @@ from fedoperator.api.consent import ConsentSpec
 from fedoperator.api.consent_settings import SiteSettings, SiteTrainer
 from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.security import Security
+from fedoperator.kube.errors import RequestRejected
+from fedoperator.rounds.observed import VOLUME_CONFLICT, Problem, WorkloadStatus
+from fedoperator.sites.agent import own_resources
 from fedoperator.sites.agent.chart_settings import ChartSettings
+from fedoperator.sites.agent.runner import stuck_jobs
+from fedoperator.sites.agent.runner.kube_jobs import JobRunner
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedoperator.sites.records.consent import coverage, data_terms
-from tests.support.sites.offers import PINNED, an_offer
+from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
 
 GPU, MIG = "nvidia.com/gpu", "nvidia.com/mig-1g.10gb"
 DIGEST = PINNED.partition("@")[2]
@@ -70,3 +78,43 @@ def test_the_settings_discard_no_work():
     own = {"imageRepository": "a.io/b", "schedulerName": "kai", "resources": {"limits": {"cpu": 1}}}
     new = old.replace(give=SiteSettings.model_validate({"trainer": own}))
     assert not data_terms.have_changed(old, new)
+
+
+@pytest.mark.parametrize(
+    ("offered", "own", "lacks"),
+    [
+        ({GPU: 4}, {MIG: 2}, True),
+        ({"cpu": 4}, {GPU: 1}, True),
+        ({GPU: 2}, {MIG: 2}, False),  # the training lets its ranks share devices
+        ({GPU: 8}, {GPU: 4}, False),
+        ({GPU: 4}, {GPU: 0}, False),  # they may come from resourceClaims
+        ({GPU: 4}, {"a.io/fuse": 1}, False),
+    ],
+)
+def test_the_owner_cannot_make_ranks_share_a_device(offered, own, lacks):
+    offer = an_offer(resources={"limits": offered}, processesPerNode=4)
+    given = SiteTrainer.model_validate({"resources": {"limits": own}})
+    assert bool(list(own_resources.check_devices(offer, given.resources))) == lacks
+
+
+def test_a_job_that_cannot_run_on_its_volumes_node_is_stuck():
+    problem = Problem(reason=VOLUME_CONFLICT, message="1 node(s) had untolerated taint")
+    job = WorkloadStatus(key=an_offer().key, name="a", uid="1", created_at=NOW, problem=problem)
+    assert stuck_jobs.is_stuck(job)
+
+
+def test_a_job_that_is_refused_for_its_user_names_the_charts_value():
+    async def create(*_):
+        raise RequestRejected("a policy denied the Job: runAsUser must not be set")
+
+    async def get_object(*_):
+        return None
+
+    namespace = SimpleNamespace(
+        name="site",
+        consents={a_consent().name: {"metadata": {"uid": "1"}}},
+        cluster=SimpleNamespace(create=create, get_object=get_object),
+        call=lambda request, **_: asyncio.run(request),
+    )
+    with pytest.raises(RequestRejected, match="openshift: true"):
+        JobRunner(namespace, "north", ChartSettings()).start(an_offer(), a_consent())

@@ -15,7 +15,7 @@ from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.runtime.local_commands import NO_IMAGE
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import privacy_ledgers
+from fedoperator.sites.agent import own_resources, privacy_ledgers
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent.base import (
     ConsentDecision,
@@ -174,6 +174,7 @@ class ClusterConsentStore:
     def _check_settings(self, offer: Offer, give: SiteSettings) -> Iterator[Blocker]:
         """What the owner must still add to a consent that covers the request."""
         yield from self.chart.find_refused(give.trainer)
+        yield from own_resources.check_devices(offer, give.trainer.resources)
         yield from check_request(offer, give, None)
         task = offer.task
         if task.roster is not None and give.identity is None:

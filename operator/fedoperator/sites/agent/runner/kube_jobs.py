@@ -14,7 +14,7 @@ from fedoperator.common.formatting import truncate
 from fedoperator.kube import errors
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.protocol.offers import InvalidOffer, Offer
-from fedoperator.resources import job_status, jobs, labels
+from fedoperator.resources import job_status, jobs, labels, pod_status
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.rounds.workloads import workload_name
@@ -117,7 +117,8 @@ class JobRunner(Runner):
         try:
             self._submit(job, owner)
         except errors.RequestRejected as error:
-            raise errors.RequestRejected(f"{error}; {stuck_jobs.REMEDY}") from error
+            refusal = pod_status.add_user_remedy(str(error))
+            raise errors.RequestRejected(f"{refusal}; {stuck_jobs.REMEDY}") from error
 
     def _build_sweep(self, worker: Worker) -> list[str]:
         """What a pod with a scratch claim runs first. Only `JobHost` has the agent's records."""

@@ -15,9 +15,9 @@ from fedoperator.rounds.jobs.building import restrict_workload
 from fedoperator.rounds.workloads import W, Workload
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
+from fedoperator.sites.agent import own_resources
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.ledger import copies
-from fedoperator.sites.agent.runner import own_resources
 from fedoperator.sites.records import base_cache
 from fedoperator.sites.records.consent import recipe_command
 from fedoperator.sites.records.storage import CLAIM
