@@ -196,6 +196,7 @@ async def test_kubernetes_makes_no_pod_for_a_remote_job(tmp_path):
     work = next(w for w in rendering.workloads(training) if w.key.role is Role.TRAIN)
     remote = rendering.job_of(work)
     del remote["metadata"]["ownerReferences"]
+    remote["spec"]["parallelism"] = 1  # otherwise neither Job would have a pod
     dropped = copy.deepcopy(remote)
     dropped["metadata"]["name"] = "dropped"
     del dropped["spec"]["managedBy"]

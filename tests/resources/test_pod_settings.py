@@ -297,4 +297,5 @@ def test_a_training_that_a_released_operator_started_keeps_its_jobs(tmp_path):
             job["spec"]["template"]["metadata"]["labels"].pop("fedtrain.dev/egress", None)
             if "managedBy" in job["spec"]:
                 del job["spec"]["template"], expected[role]["spec"]["template"]
+                expected[role]["spec"] |= {"parallelism": 0, "completions": 1}
         assert built == expected
