@@ -13,6 +13,7 @@ from devcluster import (
     binaries,
     cgroups,
     components,
+    configs,
     gluster,
     images,
     layout,
@@ -124,6 +125,14 @@ def list_nodes() -> list[str]:
     """The names of the cluster's nodes, including stopped ones."""
     current = settings.settings()
     return [node.name for node in current.nodes[: layout.read(current.state).nodes]]
+
+
+def add_registry_name(host: str) -> None:
+    """Let the nodes pull the images of `host` from the cluster's own registry."""
+    current = settings.settings()
+    for node in current.nodes[: len(list_nodes())]:
+        file = node.config / "certs.d" / host / "hosts.toml"
+        shell.write(file, configs.registry_hosts(current.place))
 
 
 def stop_node(name: str) -> None:

@@ -140,8 +140,8 @@ def _api_server(current: settings.Settings) -> Component:
         f"--proxy-client-key-file={pki}/front-proxy.key",
         f"--advertise-address={current.place.node_address}",
         "--authorization-mode=Node,RBAC",
-        # Enable NodeRestriction, which is off by default, unlike Pod Security admission.
-        "--enable-admission-plugins=NodeRestriction",
+        # These are off by default, unlike Pod Security admission, but OpenShift enables both.
+        "--enable-admission-plugins=NodeRestriction,OwnerReferencesPermissionEnforcement",
         "--allow-privileged=true",
         f"--kubelet-certificate-authority={pki}/ca.crt",
         f"--kubelet-client-certificate={pki}/admin.crt",

@@ -1,6 +1,6 @@
 """Puts an image on every node under a name without a registry, like `kind load docker-image`."""
 
-from devcluster import cluster, configs, images, lock, settings, shell, stack
+from devcluster import cluster, images, lock, shell, stack
 
 _DEFAULT_REGISTRY = "docker.io"
 """What the kubelet and kind put before a name such as fedtrain/controller."""
@@ -12,7 +12,6 @@ def preload_image(image: str, name: str) -> None:
     The cluster has no client that could import an archive. Instead, its own registry answers for
     the default one from now on, and a pod on each node pulls the image.
     """
-    current = settings.settings()
     # All clusters share the registry's tags.
     with lock.alone("preloaded images", seconds=3600):
         shell.run("buildah", "tag", f"localhost/{images.repository(image)}", f"localhost/{name}")
@@ -20,11 +19,9 @@ def preload_image(image: str, name: str) -> None:
             images.load(f"localhost/{name}")
         finally:
             images.remove(f"localhost/{name}")
-        for node in current.nodes[: len(cluster.list_nodes())]:
-            folder = node.config / "certs.d" / _DEFAULT_REGISTRY
-            folder.mkdir(exist_ok=True)
-            (folder / "hosts.toml").write_text(configs.registry_hosts(current.place))
-            _pull_image(name, node.name)
+        cluster.add_registry_name(_DEFAULT_REGISTRY)
+        for node in cluster.list_nodes():
+            _pull_image(name, node)
 
 
 def _pull_image(name: str, node: str) -> None:

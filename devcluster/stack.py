@@ -39,9 +39,9 @@ def load_images() -> Images:
     )
 
 
-def load_controller() -> str:
+def load_controller(*, by_digest: bool = False) -> str:
     """Build and push only the controller's image, in seconds. Return the image's name for pods."""
-    return images.load(_build_stage("controller"))
+    return images.load(_build_stage("controller"), by_digest=by_digest)
 
 
 def load_trainer(*, by_digest: bool = False) -> str:
