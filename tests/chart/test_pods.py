@@ -10,7 +10,7 @@ from fedoperator.api.pod_defaults import ENV, PodDefaults
 from fedoperator.client.volumes import saved_settings
 from fedoperator.owner import claim_reader
 from fedoperator.sites.records import storage
-from tests.support.chart.documents import Document, find_pods, only
+from tests.support.chart.documents import CHART, Document, find_pods, loaded, only
 from tests.support.chart.sample_values import OTHERWISE
 from tests.support.chart.site_values import COORDINATOR, VALUES
 
@@ -69,6 +69,22 @@ def test_the_gateways_own_placement_wins_and_moves_no_other_pod(render_pods):
     pods = render_pods(SHARED | {f"gateway.{name}": value for name, value in own.items()})
     assert pods.pop("gateway")["spec"].items() >= own.items()
     assert pods.items() <= render_pods(SHARED).items()
+
+
+def test_the_values_for_restricted_clusters_cover_every_pod(helm):
+    """tests/e2e/test_restricted.py trains with them, but only before a release."""
+    documents = []
+    for values in (COORDINATOR, VALUES):
+        given = [f"--set-json={name}={json.dumps(value)}" for name, value in values.items()]
+        file = f"--values={CHART / 'values-restricted.yaml'}"
+        documents += loaded(helm("template", "fedtrain", CHART, file, *given))
+    pods = find_pods(documents)
+    assert pods.keys() == SECTIONS.keys()
+    for pod in pods.values():
+        resources = get_container(pod)["resources"]
+        assert resources["requests"].keys() == resources["limits"].keys() == {"cpu", "memory"}
+        assert "cost-center" in pod["metadata"]["labels"]
+        assert not {"runAsUser", "fsGroup"} & pod["spec"]["securityContext"].keys()
 
 
 def test_every_pod_gets_its_own_resources(render_pods):
