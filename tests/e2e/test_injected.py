@@ -11,22 +11,13 @@ import pytest
 
 from devcluster import cluster, stack
 from tests.support.e2e import NAMESPACE, a_federation, pods, reaches, record_of
+from tests.support.restricted.rules import find_policy_version
 from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.cluster, for_release]
 
 INJECTED = [f"mesh-{number}" for number in range(5)]
 PARTICIPANTS = [f"site-{number:02d}" for number in range(20)]
-
-
-def find_policy_version() -> str:
-    """The newest API version that has MutatingAdmissionPolicy on this cluster."""
-    group = stack.read("/apis/admissionregistration.k8s.io")
-    for name in (one["groupVersion"] for one in group["versions"]):
-        kinds = {resource["kind"] for resource in stack.read(f"/apis/{name}")["resources"]}
-        if "MutatingAdmissionPolicy" in kinds:
-            return name
-    pytest.fail("the cluster does not serve MutatingAdmissionPolicy; use Kubernetes 1.34 or newer")
 
 
 def injection(image: str) -> list[dict[str, Any]]:

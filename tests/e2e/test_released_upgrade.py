@@ -2,6 +2,7 @@
 
 The test has a cluster of its own, because it installs the released CRDs. The site is a second
 namespace. Trainers run the released controller's image, which has the SDK and NumPy.
+NetworkPolicies are enforced, so that a new one cannot cut off an agent unnoticed.
 """
 
 import re
@@ -36,12 +37,13 @@ from tests.support.tiers import for_release
 pytestmark = [pytest.mark.cluster, for_release]
 
 SITE, CONSENT, ROUNDS = "hospital", "remote.south", 4
+RELEASED_IMAGE = f"localhost/fedtrain/released:{LATEST}"
 UPGRADES = {
     1: ("--reuse-values", [NAMESPACE]),
     2: ("--reuse-values", [SITE]),
-    3: ("--reset-then-reuse-values", [SITE, NAMESPACE]),
+    3: ("--reset-then-reuse-values --set=networkPolicy.restrictExisting=true", [SITE, NAMESPACE]),
 }
-"""The flag and the releases for each round. Only the last flag brings the chart's new defaults."""
+"""The flags and the releases for each round. Only the last ones bring the chart's new defaults."""
 TRAININGS: dict[str, dict[str, Any]] = {
     "plain": {"output": {"claimName": "models"}},
     "resident": {"pods": "Resident"},
@@ -81,13 +83,14 @@ def upgrade(namespace: str, chart: Path, image: str, *options: str) -> str:
 @pytest.fixture
 def released(tmp_path: Path) -> Iterator[Release]:
     """A cluster with a coordinator and a site of the last release."""
-    source, tag = tmp_path / "released", f"localhost/fedtrain/released:{LATEST}"
+    source, tag = tmp_path / "released", RELEASED_IMAGE
     python_path = unpack_release(LATEST, source, "charts", "Dockerfile", "requirements")
     with lock.alone("images", seconds=3600):
         images.build(images.Build(tag=tag, context=source, target="controller"))
-    with cluster.temporary(Layout()):
+    with cluster.temporary(Layout(network_policies=True)):
         release = Release(python_path, images.load(tag, by_digest=True))
-        install = (source / "charts/fedtrain", images.pullable(tag), "--install")
+        options = ("--install", "--set=networkPolicy.enabled=true")
+        install = (source / "charts/fedtrain", images.pullable(tag), *options)
         for namespace in (NAMESPACE, SITE):
             stack.make_namespace(namespace)
         upgrade(NAMESPACE, *install, "--set=gateway.host=fed.test,gateway.exchange.size=1Gi")
@@ -112,9 +115,14 @@ def start(name: str, image: str, script: str, **changes: Any) -> None:
     stack.apply(a_federation(name, image, **spec | changes))
 
 
-def read_consent() -> dict[str, Any]:
+def read_consent(name: str = CONSENT) -> dict[str, Any]:
     found = stack.read(f"/apis/fedtrain.dev/v1alpha1/namespaces/{SITE}/federatedconsents")["items"]
-    return next((one for one in found if one["metadata"]["name"] == CONSENT), {})
+    return next((one for one in found if one["metadata"]["name"] == name), {})
+
+
+def allow(released: Release, name: str) -> None:
+    wait_until("a request", lambda: read_consent(name).get("status", {}).get("state") == "Asked")
+    released.fedtrain("consent", name, "-n", SITE, typed="y\n")
 
 
 def wait_for_trainers(number: int) -> set[tuple[str, str]]:
@@ -147,25 +155,36 @@ def list_digests(name: str) -> list[str]:
     return [record_of(name, n)["status"]["globalModel"]["digest"] for n in range(ROUNDS + 1)]
 
 
+def train_with_released_agent(released: Release) -> None:
+    """Run a whole training whose offers come from the new operator."""
+    start("mixed", released.trainer, a_script(), rounds=1, **TRAININGS["remote"])
+    allow(released, "mixed.south")
+    reaches("mixed", "Succeeded")
+    mixed, still = (record_of(name, 1)["status"]["globalModel"] for name in ("mixed", "still"))
+    assert mixed["digest"] == still["digest"]
+    assert list_images(SITE) == {images.pullable(RELEASED_IMAGE)}
+
+
 def test_trainings_continue_in_their_pods_and_with_their_consent(released):
     image = stack.load_controller()
     create_claim("models")
     start("still", released.trainer, a_script(), pods="Resident")
     for name, changes in TRAININGS.items():
         start(name, released.trainer, a_script(GATE), **changes)
-    wait_until("a request", lambda: read_consent().get("status", {}).get("state") == "Asked")
-    released.fedtrain("consent", CONSENT, "-n", SITE, typed="y\n")
+    allow(released, CONSENT)
     given = read_consent()
     reaches("still", "Succeeded")
     wait_until(
         "its pods end", lambda: all(p["status"]["phase"] != "Running" for p in pods("still"))
     )
 
-    for number, (flag, namespaces) in UPGRADES.items():
+    for number, (flags, namespaces) in UPGRADES.items():
         trainers = wait_for_trainers(number)
         for namespace in namespaces:
-            upgrade(namespace, stack.CHART, image, flag)
+            upgrade(namespace, stack.CHART, image, *flags.split())
             wait_until("the old pods are gone", lambda at=namespace: list_images(at) == {image})
+        if SITE not in namespaces:
+            train_with_released_agent(released)
         assert wait_for_trainers(number) == trainers
         for pod in trainers:
             stack.kubectl("exec", "-n", *pod, "--", "touch", f"/tmp/{number}")

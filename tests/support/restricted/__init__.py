@@ -1,0 +1,1 @@
+"""Imitates the cluster of a hospital or bank on the real development cluster."""
