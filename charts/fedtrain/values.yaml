@@ -16,7 +16,7 @@ image:
   # Image pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
 # Pull secrets for the chart's images, as [{name: ...}]. Trainings in the release namespace use them
-# too; those in other namespaces need trainingPods.imagePullSecrets.
+# too; those in other namespaces, and a site's tasks, need trainingPods.imagePullSecrets.
 imagePullSecrets: []
 
 # Let the cluster choose the user and group of all pods, as OpenShift requires. Overrides

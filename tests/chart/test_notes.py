@@ -111,5 +111,11 @@ def test_on_openshift_the_notes_name_the_value_while_a_pod_needs_it(helm, tmp_pa
     assert ("--set openshift=true" in said) == warns
 
 
+@pytest.mark.parametrize(("version", "warns"), [(":1", True), ("@sha256:" + "a" * 64, False)])
+def test_a_site_is_warned_if_its_recipes_image_has_no_digest(notes, version, warns):
+    said = notes(SITE, f"trainingPods.recipesImage=example.com/recipes{version}")
+    assert ("WARNING: trainingPods.recipesImage has no digest" in said) == warns
+
+
 def test_a_restricted_agent_is_told_where_it_may_reach_the_api_server(notes):
     assert "only on port 443 or 6443" in notes(SITE, "networkPolicy.enabled=true")

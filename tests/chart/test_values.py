@@ -235,3 +235,18 @@ def test_default_and_other_values_are_accepted(helm, tmp_path):
 )
 def test_values_that_do_not_go_together_are_refused_in_a_message(refused, given, sentence):
     assert sentence in refused(given)
+
+
+@pytest.mark.parametrize("repository", ["example.com/a:0.8.0", "https://example.com/a"])
+def test_a_repository_that_no_node_can_pull_is_refused(refused, repository):
+    image = {"image": {"repository": repository}}
+    tracking = {"enabled": True, "tensorboard": {"claimName": "events"}} | image
+    assert f'tracking.image.repository: "{repository}"' in refused({"tracking": tracking})
+    assert f' image.repository: "{repository}"' in refused(image)
+
+
+def test_a_repository_may_have_a_port_and_before_a_digest_a_tag(rendered):
+    digest = "sha256:" + "a" * 64
+    assert "example.com:5000/a:" in str(rendered({"image.repository": "example.com:5000/a"}))
+    pinned = {"image.repository": "example.com/a:1", "image.digest": digest}
+    assert f"example.com/a:1@{digest}" in str(rendered(pinned))

@@ -49,6 +49,12 @@ and the Dockerfile's target. */}}
 {{- define "fedtrain.imageOf" -}}
 {{- $image := index . 1 -}}
 {{- $repository := default (printf "fedtrain/%s" (index . 2)) $image.repository -}}
+{{- $key := ternary "tracking.image" "image" (eq (index . 2) "tracker") -}}
+{{- if contains "://" $repository -}}
+{{- fail (printf "%s.repository: %q is a URL; start it with the registry's host name" $key $repository) -}}
+{{- else if and (contains ":" (base $repository)) (not $image.digest) -}}
+{{- fail (printf "%s.repository: %q has a tag; move that to %s.tag" $key $repository $key) -}}
+{{- end -}}
 {{- if $image.digest -}}
 {{- printf "%s@%s" $repository $image.digest -}}
 {{- else -}}
