@@ -61,6 +61,8 @@ async def test_a_refused_job_is_reported_for_any_code_and_does_not_stop_others(h
     status = await harness.status()
     assert (status["phase"], status["reason"]) == ("Blocked", "Refused")
     assert said in status["message"]
+    for remedy in ("suspend the training", "spec.trainer.resources", "trainingPods"):
+        assert (remedy in status["message"]) == ("denied" in said)
     assert "digits-train-1-south-1" in await harness.jobs()
 
 

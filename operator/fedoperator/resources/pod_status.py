@@ -41,6 +41,9 @@ _ABOUT_RESOURCES = re.compile(
 )
 """How a ResourceQuota, a LimitRange or a policy rejects the requests and limits of a pod."""
 
+_BY_POLICY = re.compile("denied (the )?request")
+"""How the API server words the refusal of an admission policy or a webhook."""
+
 _CHART_RESOURCES = "the chart's trainingPods.aggregationResources"
 
 _ABOUT_USER = re.compile("runAsUser|runAsGroup|fsGroup")
@@ -114,6 +117,19 @@ def explain_pending(
             message = f"no scheduler has picked up pod {name}; is there one named {scheduler!r}?"
             return Problem(reason="NoScheduler", message=message)
     return None
+
+
+def add_policy_remedy(refusal: str, role: Role) -> str:
+    """Add the settings that can satisfy a policy that has refused a Job of the operator."""
+    if _ABOUT_USER.search(refusal) or not _BY_POLICY.search(refusal):
+        return refusal
+    resources = _locate_resources(role, in_site=False)
+    if role is Role.OPEN:  # there is no Job to delete
+        resources = f"set {_CHART_RESOURCES}"
+    return (
+        f"{textwrap.shorten(refusal, 600)}; if the policy asks for requests or limits, "
+        f"{resources}; set what else all pods need, such as labels, in the chart's trainingPods"
+    )
 
 
 def add_user_remedy(refusal: str) -> str:
