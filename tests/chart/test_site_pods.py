@@ -280,6 +280,7 @@ def test_new_settings_replace_only_a_job_that_cannot_start(hospital, cache, tmp_
     add_pod(hospital, pod, status)
     waiting = read_waiting(runner, cache, tmp_path) or ""
     assert ("spec.give.trainer.imageRepository" in waiting) == is_stuck
+    assert (f"fedtrain allowlist -n {hospital.namespace}" in waiting) == is_stuck
     runner.poll()
     assert runner.statuses()
 

@@ -104,7 +104,7 @@ def test_on_a_cluster_no_consent_gets_ahead_of_the_roster(tmp_path, accepted, is
     document["spec"] |= {"give": give.to_dict()} | (
         {"acceptedRoster": accepted} if accepted else {}
     )
-    namespace = SimpleNamespace(consents={consent.name: document}, allowlist=None)
+    namespace = SimpleNamespace(name="site", consents={consent.name: document}, allowlist=None)
     store = ClusterConsentStore(namespace, RunDir(tmp_path), awaits_roster=True)
     decision = store.check(work, NOW, is_newest=False)
     assert (blockers.ROSTER_NOT_ACCEPTED in decision.blockers) == waits

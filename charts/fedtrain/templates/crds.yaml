@@ -690,10 +690,7 @@ spec:
                           As the pods do not run as root, a program also needs it as a file capability;
                           a higher memlock limit on the node needs neither.
                       imageRepository:
-                        example: registry.example.com/fedtrain/recipes
                         maxLength: 255
-                        pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?/)?[a-z0-9]([-._a-z0-9]*[a-z0-9])?(/[a-z0-9]([-._a-z0-9]*[a-z0-9])?)*$
-                        title: repository without a tag or digest
                         type: string
                         description: 'Repository with your copy of the image, without a tag or digest,
                           because the digest is always that of spec.allow.image. Default: the chart''s
@@ -832,6 +829,10 @@ spec:
                         description: 'Size of /dev/shm. Default: 64 MiB, or with several GPUs in a
                           pod, the chart''s trainingPods.sharedMemoryPerGpu for each.'
                     type: object
+                    x-kubernetes-validations:
+                    - message: imageRepository must be a repository without a tag or digest, such
+                        as registry.example.com/fedtrain/recipes; pods pull the digest of spec.allow.image
+                      rule: '!has(self.imageRepository) || self.imageRepository.matches(''^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?/)?[a-z0-9]([-._a-z0-9]*[a-z0-9])?(/[a-z0-9]([-._a-z0-9]*[a-z0-9])?)*$'')'
                     default: {}
                   folder:
                     maxLength: 1024
@@ -1587,10 +1588,7 @@ spec:
                               As the pods do not run as root, a program also needs it as a file capability;
                               a higher memlock limit on the node needs neither.
                           imageRepository:
-                            example: registry.example.com/fedtrain/recipes
                             maxLength: 255
-                            pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?/)?[a-z0-9]([-._a-z0-9]*[a-z0-9])?(/[a-z0-9]([-._a-z0-9]*[a-z0-9])?)*$
-                            title: repository without a tag or digest
                             type: string
                             description: 'Repository with your copy of the image, without a tag or
                               digest, because the digest is always that of spec.allow.image. Default:
@@ -1729,6 +1727,10 @@ spec:
                             description: 'Size of /dev/shm. Default: 64 MiB, or with several GPUs
                               in a pod, the chart''s trainingPods.sharedMemoryPerGpu for each.'
                         type: object
+                        x-kubernetes-validations:
+                        - message: imageRepository must be a repository without a tag or digest, such
+                            as registry.example.com/fedtrain/recipes; pods pull the digest of spec.allow.image
+                          rule: '!has(self.imageRepository) || self.imageRepository.matches(''^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?/)?[a-z0-9]([-._a-z0-9]*[a-z0-9])?(/[a-z0-9]([-._a-z0-9]*[a-z0-9])?)*$'')'
                         default: {}
                       folder:
                         maxLength: 1024
@@ -2335,8 +2337,8 @@ spec:
                 title: text
                 type: string
                 description: 'On a cluster: why the pods of the latest task have not started, such
-                  as a claim that has no volume or is on another node. The coordinator learns at most
-                  the reason before the colon.'
+                  as a refused Job or a claim without a volume. The coordinator learns at most the
+                  reason before the colon.'
               ledgers:
                 description: What each privacy ledger of the site had spent when the training last
                   asked for work.

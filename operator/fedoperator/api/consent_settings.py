@@ -22,15 +22,7 @@ _VARIABLE = "^[A-Za-z_][A-Za-z0-9_.-]*$"
 
 _HOST = "[A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?(:[0-9]+)?"
 _PATH_PART = "[a-z0-9]([-._a-z0-9]*[a-z0-9])?"
-Repository = Annotated[
-    str,
-    Field(
-        pattern=f"^({_HOST}/)?{_PATH_PART}(/{_PATH_PART})*$",
-        max_length=255,
-        title="repository without a tag or digest",
-        json_schema_extra={"example": "registry.example.com/fedtrain/recipes"},
-    ),
-]
+_REPOSITORY = f"^({_HOST}/)?{_PATH_PART}(/{_PATH_PART})*$"
 
 
 def _is_settable(name: str) -> bool:
@@ -42,7 +34,21 @@ class SiteTrainer(FastNetwork, PodIdentity):
     chart's trainingPods. Annotations that attach networks, resourceClaims and ipcLock need the
     chart's value site.fastNetworks."""
 
-    image_repository: Repository | None = None
+    rules = (
+        Rule(
+            cel=f"!has(self.imageRepository) || self.imageRepository.matches('{_REPOSITORY}')",
+            check=lambda own: (
+                own.image_repository is None
+                or bool(re.fullmatch(_REPOSITORY, own.image_repository))
+            ),
+            message=(
+                "imageRepository must be a repository without a tag or digest, such as "
+                "registry.example.com/fedtrain/recipes; pods pull the digest of spec.allow.image"
+            ),
+        ),
+    )
+
+    image_repository: Annotated[str, Field(max_length=255)] | None = None
     """Repository with your copy of the image, without a tag or digest, because the digest is always
     that of spec.allow.image. Default: the chart's trainingPods.recipesImage if it ends in that
     digest, and otherwise the training's repository."""

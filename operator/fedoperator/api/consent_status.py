@@ -270,8 +270,8 @@ class ConsentStatus(StatusModel):
     """The texts of `blockers`, as a list of lines."""
 
     waiting: MessageText | None = None
-    """On a cluster: why the pods of the latest task have not started, such as a claim that has no
-    volume or is on another node. The coordinator learns at most the reason before the colon."""
+    """On a cluster: why the pods of the latest task have not started, such as a refused Job or a
+    claim without a volume. The coordinator learns at most the reason before the colon."""
 
     ledgers: Annotated[dict[str, MessageText], Field(max_length=LEDGERS_LIMIT)] = {}
     """What each privacy ledger of the site had spent when the training last asked for work."""

@@ -41,7 +41,9 @@ def as_stored(consent: Consent) -> dict:
 def list_unmet(folder, consent: Consent, listed: Consent, *, is_on: bool) -> list[str]:
     entries = allowlist.derive_entries([as_stored(listed)], NOW)
     namespace = SimpleNamespace(
-        consents={consent.name: as_stored(consent)}, allowlist=allowlist.make_allowlist(entries)
+        name="site",
+        consents={consent.name: as_stored(consent)},
+        allowlist=allowlist.make_allowlist(entries),
     )
     store = ClusterConsentStore(
         namespace, RunDir(folder), chart=ChartSettings(has_fast_networks=is_on)
@@ -65,8 +67,8 @@ def test_a_task_waits_until_the_chart_and_the_allowlist_have(field, tmp_path):
     assert list_unmet(tmp_path, consent, consent, is_on=True) == []
     (message,) = list_unmet(tmp_path, consent, consent, is_on=False)
     assert "site.fastNetworks" in message
-    (message,) = list_unmet(tmp_path, consent, giving(), is_on=True)
-    assert "fedtrain allowlist" in message
+    _, remedy = list_unmet(tmp_path, consent, giving(), is_on=True)
+    assert "fedtrain allowlist -n site" in remedy
 
 
 @each_field

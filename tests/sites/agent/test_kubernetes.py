@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from devcluster import played
+from fedoperator.api import API_VERSION
 from fedoperator.client.kube import KubeClient
+from fedoperator.kube import errors
 from fedoperator.kube.api_session import ApiSession, load_config
 from fedoperator.owner import allowlist_sync
 from fedoperator.protocol.offers import Offer
@@ -109,6 +111,17 @@ async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordi
         await session.close()
 
 
+async def test_the_api_server_explains_why_a_repository_has_no_tag(harness):
+    consent = {
+        "apiVersion": API_VERSION,
+        "kind": "FederatedConsent",
+        "metadata": {"name": NAME},
+        "spec": {"give": {"trainer": {"imageRepository": "a.io/b:v1"}}},
+    }
+    with pytest.raises(errors.RequestRejected, match="without a tag or digest"):
+        await harness.api.request("POST", harness.path("federatedconsents"), consent)
+
+
 async def copy(harness: ControllerHarness, name: str) -> None:
     """Copy a Job as users do who search for a fault: once with labels and annotations, and once
     with labels only.
@@ -164,10 +177,42 @@ async def test_work_waits_for_the_allowlist_but_does_not_end_without_it(agent):
     await agent.harness.delete("federatedallowlists", "fedtrain-allowed")
     await until(lambda: agent.is_in("Asked"))
     second = agent.coordinator.offer("north", model, number=2, image=IMAGE)
-    assert "fedtrain allowlist" in (await agent.told(second, steps.SITE_NOT_READY)).message
+    told, namespace = await agent.told(second, steps.SITE_NOT_READY), agent.harness.namespace
+    assert "allowlist" in told.message
+    assert namespace not in told.message
+    refusals = (await agent.consent())["status"]["refusals"]
+    assert f"run `fedtrain allowlist -n {namespace}`" in refusals
     assert list(await agent.harness.jobs()) == [TRAIN]
     allowlist_sync.update(KubeClient(agent.harness.namespace, agent.admin))
     await until(lambda: agent.job(second.workload_name))
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("cures", [False, pytest.param(True, marks=pytest.mark.release)])
+async def test_only_the_owner_sees_why_a_job_is_refused_and_only_until_the_cure(agent, cures):
+    async def read_waiting() -> Any:
+        return (await agent.consent())["status"].get("waiting")
+
+    async def is_cured() -> bool:
+        return not await read_waiting()
+
+    harness, none = agent.harness, {"count/jobs.batch": "0"}
+    quota = {"metadata": {"name": "none"}, "spec": {"hard": none}}
+    quota = await harness.api.request("POST", harness.path("resourcequotas"), quota)
+    quota["status"] = {"hard": none, "used": none}
+    await harness.api.request("PUT", harness.path("resourcequotas", "none", "status"), quota)
+    offer = agent.coordinator.offer("north", agent.coordinator.model(), image=IMAGE)
+    await agent.allow(offer)
+    assert "quota" not in (await agent.told(offer, "JobRefused")).message
+    waiting = await until(read_waiting)
+    assert waiting.startswith("JobRefused: ")
+    assert "exceeded quota" in waiting
+    assert "spec.give.trainer" in waiting
+
+    if cures:
+        await harness.delete("resourcequotas", "none")
+        await until(agent.job, 90)  # the agent tries every 30 s
+        await until(is_cured)
 
 
 @pytest.mark.promise

@@ -86,7 +86,7 @@ class Site:
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, *, has_old_crd: bool) -> None:
         self.now, self.has_old_crd, self.writes = 1, has_old_crd, list[tuple[int, Object]]()
         self.consents = {a_consent().name: a_consent().to_object()}
-        self.cluster, self.allowlist, self.started = self, None, {}
+        self.name, self.cluster, self.allowlist, self.started = "site", self, None, {}
         monkeypatch.setattr(live_progress, "time", SimpleNamespace(monotonic=lambda: self.now))
         self.agent = Agent(
             folder=RunDir(root),

@@ -15,7 +15,7 @@ class PruningNamespace:
 
     def __init__(self, document: Object) -> None:
         self.consents, self.allowlist = {document["metadata"]["name"]: document}, None
-        self.cluster, self.writes = self, 0
+        self.name, self.cluster, self.writes = "site", self, 0
 
     def put_status(self, kind: str, document: Object, status: Object) -> Object:
         self.writes += 1

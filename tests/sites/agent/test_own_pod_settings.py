@@ -1,6 +1,7 @@
 """A site chooses where its image comes from and how it is scheduled, but not what runs."""
 
 import asyncio
+from concurrent.futures import Future
 from types import SimpleNamespace
 
 import pydantic
@@ -12,12 +13,13 @@ from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.security import Security
 from fedoperator.kube.errors import RequestRejected
 from fedoperator.rounds.observed import VOLUME_CONFLICT, Problem, WorkloadStatus
-from fedoperator.sites.agent import own_resources
+from fedoperator.sites.agent import own_resources, request_errors
 from fedoperator.sites.agent.chart_settings import ChartSettings
+from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner import stuck_jobs
 from fedoperator.sites.agent.runner.kube_jobs import JobRunner
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
-from fedoperator.sites.records.consent import coverage, data_terms
+from fedoperator.sites.records.consent import coverage, data_terms, layout
 from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
 
 GPU, MIG = "nvidia.com/gpu", "nvidia.com/mig-1g.10gb"
@@ -118,3 +120,19 @@ def test_a_job_that_is_refused_for_its_user_names_the_charts_value():
     )
     with pytest.raises(RequestRejected, match="openshift: true"):
         JobRunner(namespace, "north", ChartSettings()).start(an_offer(), a_consent())
+
+
+@pytest.mark.parametrize("length", [11, 12, 20])
+def test_no_label_of_a_setting_touches_its_text(length):
+    lines = layout.format_rows([("x" * length, "cpu=1")])
+    assert " ".join(lines).split() == ["x" * length, "cpu=1"]
+
+
+@pytest.mark.parametrize(("reason", "stays"), [("JobRefused", True), ("ModelDamaged", False)])
+def test_the_end_of_a_download_does_not_hide_a_refusal(reason, stays):
+    record, download = SimpleNamespace(problem=Problem(reason=reason, message="")), Future()
+    agent = SimpleNamespace(records={"task": record}, requests=PendingRequests(lambda: None))
+    request_errors.track_request(agent, "model", download, lambda _: None, "task")
+    download.set_result(None)
+    agent.requests.run_callbacks()
+    assert (record.problem is not None) == stays

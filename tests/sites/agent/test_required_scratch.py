@@ -19,7 +19,7 @@ def waits_for_scratch(tmp_path, fields, has_claim):
     document = consent.to_object()
     if has_claim:
         document["spec"]["give"] = {"scratch": {"claimName": "scratch"}}
-    namespace = SimpleNamespace(consents={consent.name: document}, allowlist=None)
+    namespace = SimpleNamespace(name="site", consents={consent.name: document}, allowlist=None)
     store = ClusterConsentStore(namespace, RunDir(tmp_path))
     decision = store.check(offer, datetime.now(UTC), is_newest=False)
     assert not why_no_consent(decision)

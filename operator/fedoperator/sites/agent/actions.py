@@ -21,7 +21,7 @@ from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.request_errors import REPORTS, RETRY_DELAY, track_request
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
-from fedoperator.sites.agent.steps import UPLOADED, Action, NextStep, TaskState
+from fedoperator.sites.agent.steps import JOB_REFUSED, UPLOADED, Action, NextStep, TaskState
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport.upload import upload_output
 from fedoperator.sites.records import nofollow, storage
@@ -109,7 +109,7 @@ def _start_task(agent: Agent, offer: Offer, consent: Consent) -> bool:
         return postpone(error.problem, _DISK_RETRY_DELAY)
     except (errors.RequestRejected, errors.NameTaken, nofollow.NotRegular) as error:
         agent.log(f"{format_title(offer)} cannot start: {error}")
-        return postpone(Problem(reason="JobRefused", message=str(error)), RETRY_DELAY)
+        return postpone(Problem(reason=JOB_REFUSED, message=str(error)), RETRY_DELAY)
     agent.records[offer.id].problem = None
     return True
 

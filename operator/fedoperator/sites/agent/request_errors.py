@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import TypeVar
 
 from fedoperator.sites.agent.state import Agent
+from fedoperator.sites.agent.steps import JOB_REFUSED
 from fedoperator.sites.agent.transfers import classify_error
 from fedoperator.sites.agent.transport import errors
 from fedoperator.sites.agent.transport.retry_pacing import MAX_POLL_DELAY
@@ -27,7 +28,10 @@ def track_request(
 
     def on_success(result: T) -> None:
         if transfer_of:
-            agent.records[transfer_of].problem = None
+            record = agent.records[transfer_of]
+            # A task may be refused between the arrival of its model and this callback.
+            if record.problem is not None and record.problem.reason != JOB_REFUSED:
+                record.problem = None
         then(result)
 
     on_error = functools.partial(_handle_error, agent, name, transfer_of)

@@ -124,7 +124,7 @@ def run(options: argparse.Namespace) -> None:
                 coordinator,
                 chart,
                 network,
-                host.explain_wait,
+                lambda name: agent.explain_refusal(name) or host.explain_wait(name),
                 awaits_roster=joined is not None and joined.needs_roster,
             ),
             terminal=terminal,

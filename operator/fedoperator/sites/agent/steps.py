@@ -36,6 +36,7 @@ from fedtrain.contract import UNIT_UNCONFIRMED, Exit, Product, Role, is_only_ack
 CONSENT_MISSING = "ConsentMissing"
 CONSENT_WITHDRAWN = "ConsentWithdrawn"
 CONSENT_REFUSED = "ConsentRefused"
+JOB_REFUSED = "JobRefused"
 SITE_NOT_READY = "SiteNotReady"
 UPLOADED = Progress(state="Succeeded")
 """The progress of a task whose output the gateway has confirmed."""
@@ -56,7 +57,7 @@ _MESSAGES = {
         "the site cannot pull the image; its owner can name a copy in the consent's "
         f"spec.give.trainer.imageRepository; {REDACTED_MESSAGE}"
     ),
-    "JobRefused": _REFUSED,
+    JOB_REFUSED: _REFUSED,
     "FailedCreate": _REFUSED,
     "Queued": "the site is running other tasks first",
     PREDICTABLE_NOISE: "the site refuses the noise of a fedtrain before 0.3.0; upgrade the image",

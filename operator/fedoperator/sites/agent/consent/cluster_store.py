@@ -44,7 +44,7 @@ class ClusterConsentStore:
     """Creates a FederatedConsent for each participant, and writes its status.
 
     Args:
-        explain_wait: The method of the `JobRunner`.
+        explain_wait: Says why a task of the named consent has no Job, or no running pods.
         awaits_roster: Whether the site was invited to sign, and so has to accept each roster.
     """
 
@@ -165,8 +165,9 @@ class ClusterConsentStore:
         # This must not stop running Jobs, because the allowlist is written a moment
         # after the consent, or after the upgrade that introduces it.
         if not allowlist.is_listed(self.namespace.allowlist, document["metadata"], spec):
-            message = "the site's allowlist does not match the consent; run `fedtrain allowlist`"
-            yield blockers.build(Reason.SETTING_NEEDED, message)
+            message = "the site's allowlist does not match the consent"
+            remedy = f"run `fedtrain allowlist {self.flags}`"
+            yield blockers.build(Reason.SETTING_NEEDED, message, remedy)
         consents = (parse_consent(*item)[0] for item in self.namespace.consents.items())
         check = partial(privacy_ledgers.check_start, self.folder, offer, spec.give, consents)
         yield from self._ledger_blockers.get(self.folder.root, (offer, spec), check)

@@ -117,7 +117,7 @@ class JobRunner(Runner):
         try:
             self._submit(job, owner)
         except errors.RequestRejected as error:
-            refusal = pod_status.add_user_remedy(str(error))
+            refusal = truncate(pod_status.add_user_remedy(str(error)), 1700)
             raise errors.RequestRejected(f"{refusal}; {stuck_jobs.REMEDY}") from error
 
     def _build_sweep(self, worker: Worker) -> list[str]:

@@ -39,8 +39,8 @@ def add_remedy(workload: WorkloadStatus, job: Object) -> WorkloadStatus:
         message = (
             f"image {image!r} cannot be pulled; name your copy in the consent's "
             "spec.give.trainer.imageRepository, or a Secret in its imagePullSecrets, and run "
-            "`fedtrain allowlist`. The chart's trainingPods.recipesImage counts as a copy only if "
-            "it ends in the same digest"
+            f"`fedtrain allowlist -n {job['metadata']['namespace']}`. The chart's "
+            "trainingPods.recipesImage counts as a copy only if it ends in the same digest"
         )
     return replace(workload, problem=replace(problem, message=message))
 

@@ -31,11 +31,15 @@ def quote_all(texts: Iterable[str], separator: str = ", ") -> str:
 
 def format_rows(rows: Iterable[Row]) -> list[str]:
     """The rows as printable lines that fit the terminal."""
-    return [
-        f"  {'' if index else label}".ljust(_INDENT) + line
-        for label, text in rows
-        for index, line in enumerate(_wrap(_escape(text), _find_width()))
-    ]
+    lines = []
+    for label, text in rows:
+        start = f"  {label}"
+        if len(start) >= _INDENT:  # it would touch its text
+            lines.append(start)
+            start = ""
+        for index, line in enumerate(_wrap(_escape(text), _find_width())):
+            lines.append(("" if index else start).ljust(_INDENT) + line)
+    return lines
 
 
 def format_diff(diff: Iterable[str]) -> list[str]:

@@ -296,7 +296,7 @@ def _describe_cluster_settings(give: SiteSettings) -> Iterator[Row]:
         yield "Scheduler", scheduler
     if resources := give.trainer.resources:
         for kind, amounts in resources.to_dict().items():
-            yield f"Own {kind}", _quote_pairs(amounts)
+            yield "Resources", f"your own {kind}: {_quote_pairs(amounts)}"
     if account := give.trainer.service_account_name:
         yield "Account", f"the ServiceAccount {account}, whose cloud credentials the script can use"
     if labels := _quote_pairs(give.trainer.pod_labels or {}):
