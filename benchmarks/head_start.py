@@ -86,6 +86,7 @@ def train(folder: Path, spec: dict[str, Any], delay: float, seconds: float = mat
     root = Path(__file__).parents[1]
     paths = os.pathsep.join(map(str, (root / "operator", root / "trainer", folder / "hooks")))
     env = {"PYTHONPATH": paths, "BENCH_DELAY": str(delay), "BENCH_NOTES": str(folder / "notes")}
+    env["OMP_NUM_THREADS"] = "1"  # the same work in a second, however many cores there are
     run, deadline = Run(folder), time.monotonic() + _PATIENCE
     with (folder / "log").open("w") as log:
         process = subprocess.Popen(

@@ -61,6 +61,8 @@ def pytest_configure(config: pytest.Config) -> None:
     home = tempfile.TemporaryDirectory(prefix="fedtrain-home-")  # for fixtures of a whole module
     config.add_cleanup(home.cleanup)
     os.environ["FEDTRAIN_HOME"] = home.name
+    # As under make. A recipe would otherwise take all cores, and its digest depend on the machine.
+    os.environ.setdefault("OMP_NUM_THREADS", "1")
     if config.getoption("--fork") and can_fork():
         config.pluginmanager.import_plugin("tests.support.forking.plugin")
 

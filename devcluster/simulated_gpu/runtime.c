@@ -125,6 +125,12 @@ int cuDeviceTotalMem_v2(size_t *bytes, int device) {
     return is_device(device) ? cudaSuccess : cudaErrorInvalidDevice;
 }
 
+int cuDeviceGetAttribute(int *value, int attribute, int device) {
+    if (attribute != cudaDevAttrComputeMode) return cudaErrorNotSupported;
+    *value = cudaComputeModeDefault;
+    return is_device(device) ? cudaSuccess : cudaErrorInvalidDevice;
+}
+
 int cuDevicePrimaryCtxGetState(int device, unsigned *flags, int *active) {
     if (!is_device(device)) return cudaErrorInvalidDevice;
     *flags = 0;

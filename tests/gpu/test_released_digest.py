@@ -22,6 +22,8 @@ CASES = {
     "0.5.0-two GPUs": (RELEASES[6], 2, 2, {"packing": True, "fsdp": True}),
     "0.6.0-one GPU": (RELEASES[7], 1, 1, {}),
     "0.6.0-images on the CPU": (RELEASES[7], 0, 1, {"images": True, "maxLength": 256}),
+    "0.7.0-one thread on the CPU": (RELEASES[8], 0, 1, {}),
+    "0.7.0-a whole GPU": (RELEASES[8], 1, 1, {}),
 }
 
 
@@ -32,6 +34,7 @@ def test_it_ends_with_the_digest_of_that_version(tmp_path, monkeypatch, case):
     site = (ImageSite if "images" in settings else Site)(tmp_path, monkeypatch)
     site.exchange.stop()
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    monkeypatch.delenv("OMP_NUM_THREADS")
     environment = simulated_gpu.build_environment(count=gpus)
     recipe = {"name": "SFT", "data": {"files": ["train.jsonl"]}, "steps": 2, "batchSize": 5}
     spec = {
@@ -70,3 +73,5 @@ def test_it_ends_with_the_digest_of_that_version(tmp_path, monkeypatch, case):
     assert train(PATHS, "new", 2) == expected != begun
     log = max((tmp_path / "new/logs").glob("tiny-train-2-*.log")).read_text()
     assert ("a micro-batch has" in log) == bool(gpus)
+    assert ("with 1 thread\n" in log) == (not gpus)
+    assert "of its memory" not in log

@@ -9,7 +9,9 @@ from fedoperator.api import API_VERSION
 from fedoperator.api.status import EarlierTraining, GlobalModel, TrainingStatus
 from fedoperator.local import validation
 from fedoperator.local.console import Console
+from fedoperator.local.devices.chooser import DeviceChooser
 from fedoperator.local.participant_edits import ParticipantWatcher
+from fedoperator.runtime.gateway import site_offers
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
@@ -26,6 +28,13 @@ def describe(names: str, pods: str) -> dict:
         "metadata": {"name": "digits"},
         "spec": spec | {"participants": participants},
     }
+
+
+def watch(file: Path, document: dict, machine: Machine) -> ParticipantWatcher:
+    training = validation.validate_training(document, None)
+    devices = DeviceChooser(machine, Console())
+    devices.start(training, site_offers.without_sites(training.spec))
+    return ParticipantWatcher(file, document, machine, devices, Console())
 
 
 @pytest.mark.parametrize(
@@ -45,10 +54,10 @@ def test_a_resident_participant_that_would_wait_forever_for_a_gpu_is_refused(
     training = validation.validate_training(document, None)
     machine.folder.write_training(training)
     file.write_text(yaml.safe_dump(describe(after, pods)))
-    updated = ParticipantWatcher(file, document, machine, Console()).update(training)
+    updated = watch(file, document, machine).update(training)
     for one in (updated, machine.folder.read_training()):
         assert "".join(one.spec.by_name) == (before if is_refused else after) + "z"
-    assert ("too few GPUs" in capsys.readouterr().err) == is_refused
+    assert ("spec.participants: too few GPUs" in capsys.readouterr().err) == is_refused
 
 
 @pytest.mark.promise
@@ -64,6 +73,6 @@ def test_a_participant_that_joins_a_continued_training_brings_its_ledger(tmp_pat
     file.write_text(yaml.safe_dump(describe("ab", "PerRound")))
     machine = Machine(folder=second, scripts=tmp_path, claims={}, gpus=("0", "1"))
     with second.lock():
-        updated = ParticipantWatcher(file, document, machine, Console()).update(training)
+        updated = watch(file, document, machine).update(training)
     assert "b" in updated.spec.by_name
     assert ledger.read(second.scratch("b")).lines == (LINE,)

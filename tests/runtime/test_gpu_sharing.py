@@ -167,7 +167,8 @@ def test_no_card_is_shared_while_another_is_idle(count: int, trainers):
 )
 def test_resident_participants_take_turns_if_their_cards_are_too_few(asked, available, takes_turns):
     spec = a_cluster(participants=3, pods="Resident", trainer=describe(asked)).training.spec
-    assert gpu_sharing.must_take_turns(spec, available) == takes_turns
+    requests = list(gpu_sharing.list_requests(spec, available))
+    assert gpu_sharing.must_take_turns(requests, "012"[:available]) == takes_turns
 
 
 def an_executor(folder: Path) -> Executor:
@@ -182,6 +183,32 @@ def test_a_task_that_can_never_fit_fails_instead_of_waiting(tmp_path: Path):
     (status,) = executor.observe().workloads
     assert (status.failure, status.problem.reason) == (Failure.DATA, "GPUsMissing")
     assert executor.is_idle
+
+
+def test_a_site_leaves_out_an_unusable_card_and_keeps_one_thread(tmp_path: Path, monkeypatch):
+    executor, lines, started = an_executor(tmp_path), [], []
+    card = gpu_discovery.Card(name="0", problem="it is too old")
+    executor.machine = replace(executor.machine, inspected=(card,), runs_whole_training=False)
+    executor.warn = lines.append
+
+    def refuse(command, marker):
+        started.append(command.environment)
+        raise OSError
+
+    monkeypatch.setattr("fedoperator.runtime.processes.start", refuse)
+    trainer = a_trainer(command=RECIPE, resources={"requests": {"cpu": 8}})
+    executor.create(replace(workloads_of(a_cluster(rounds=1))[Role.TRAIN], trainer=trainer))
+    executor.poll()
+    assert started[0]["CUDA_VISIBLE_DEVICES"] == ""
+    assert "FEDTRAIN_THREADS" not in started[0]
+    assert card.problem in lines[0]
+
+
+def test_residents_take_turns_if_one_could_take_the_only_card_that_suits_another():
+    request = build_request("north", a_trainer(command=RECIPE), 2)
+    first, second = (replace(request, allowed=(card,)) for card in "01")
+    assert gpu_sharing.must_take_turns([request, first], "01")
+    assert not gpu_sharing.must_take_turns([second, first], "01")
 
 
 def test_a_participant_that_waits_for_its_turn_is_not_late(tmp_path: Path):

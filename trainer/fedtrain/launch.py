@@ -43,6 +43,7 @@ from fedtrain.contract import (
     ROOT_ENV,
     SCRATCH_ENV,
     TASK_ENV,
+    THREADS_ENV,
     UNSAVED,
     Exit,
     Message,
@@ -72,6 +73,9 @@ LINGER_SECONDS = 15.0
 RENDEZVOUS_SECONDS = 3600
 """How long a participant's pods wait for each other, first for the name of pod 0 and then in
 torchrun. Its default of ten minutes is too short if a pod needs a new node and a large image."""
+_SPIN_COUNT = "3000"
+"""How often a waiting thread polls before it sleeps. With OpenMP's 300,000, it keeps the core of a
+busy machine from the very thread that it waits for."""
 _QUIET_LIBRARIES = {
     "HF_DATASETS_DISABLE_PROGRESS_BARS": "1",
     "TRANSFORMERS_VERBOSITY": "error",
@@ -210,9 +214,14 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
     """Set the environment variables that the command needs and the user has not set.
 
     Each process gets one OpenMP thread, which makes sums reproducible and keeps participants on a
-    shared machine from competing for cores. On a single node, torchrun meets on a free loopback
-    port, so several participants can run on one machine. torchrun's flags override PET_ variables.
+    shared machine from competing for cores. A recipe may then raise that to FEDTRAIN_THREADS. On a
+    single node, torchrun meets on a free loopback port, so several participants can run on one
+    machine. torchrun's flags override PET_ variables.
     """
+    if "OMP_NUM_THREADS" in environment:
+        environment.pop(THREADS_ENV, None)
+    if THREADS_ENV in environment and "OMP_WAIT_POLICY" not in environment:
+        environment.setdefault("GOMP_SPINCOUNT", _SPIN_COUNT)
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
     environment.setdefault("NCCL_DEBUG", "WARN")  # torch's errors may lack NCCL's explanation

@@ -11,7 +11,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 from fedoperator.local import ledgers, site_keys, validation
 from fedoperator.local.console import Console
-from fedoperator.runtime import gpu_sharing
+from fedoperator.local.devices.chooser import DeviceChooser
 from fedoperator.runtime.gateway import site_offers
 from fedoperator.runtime.local_commands import Machine
 
@@ -20,11 +20,17 @@ class ParticipantWatcher:
     """Applies edits of the participants in `file`, whose training was `document` at the start."""
 
     def __init__(
-        self, file: Path, document: dict[str, Any], machine: Machine, output: Console
+        self,
+        file: Path,
+        document: dict[str, Any],
+        machine: Machine,
+        devices: DeviceChooser,
+        output: Console,
     ) -> None:
         self._file = file
         self._document = document
         self._machine = machine
+        self._devices = devices
         self._console = output
         self._stamp: Stamp = None
 
@@ -62,9 +68,7 @@ class ParticipantWatcher:
         local_spec = site_offers.without_sites(edited.spec)
         if problems := list(self._machine.find_problems(local_spec)):
             raise UsageError("\n".join(problems))
-        if self._must_take_turns(edited) and not self._must_take_turns(training):
-            remedy = "to let them take turns, press Ctrl-C and rerun the same command"
-            raise UsageError(f"spec.participants: too few GPUs to keep all resident; {remedy}")
+        decision = self._devices.decide_edit(local_spec)
         ledgers.carry_over(edited, local_spec, self._machine)
         self._machine.folder.write_training(edited)
         self._document = document
@@ -72,8 +76,5 @@ class ParticipantWatcher:
         for verb, names in (("added", after - before), ("removed", before - after)):
             for name in sorted(names):
                 self._console.info(f"{verb} the participant {name}")
+        self._devices.adopt(decision)
         return edited
-
-    def _must_take_turns(self, training: Training) -> bool:
-        local_spec = site_offers.without_sites(training.spec)
-        return gpu_sharing.must_take_turns(local_spec, len(self._machine.gpus))

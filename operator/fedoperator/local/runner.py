@@ -33,6 +33,7 @@ from fedoperator.local import (
 )
 from fedoperator.local.console import Console
 from fedoperator.local.data_warnings import DataWarnings
+from fedoperator.local.devices.chooser import DeviceChooser
 from fedoperator.local.participant_edits import ParticipantWatcher
 from fedoperator.local.pause_log import PauseLog
 from fedoperator.local.site_keys import SiteKeyWatcher
@@ -45,7 +46,7 @@ from fedoperator.rounds.jobs import resident_pods
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import readiness, restored_holders
 from fedoperator.rounds.status import activity, outlook, stuck_tasks
-from fedoperator.runtime import gpu_discovery, gpu_sharing, page_server, progress_files
+from fedoperator.runtime import gpu_discovery, page_server, progress_files
 from fedoperator.runtime.executor import Executor
 from fedoperator.runtime.gateway import notice_files, site_offers, site_status_file
 from fedoperator.runtime.gateway.gateway_process import GatewayAddress, GatewayProcess
@@ -57,10 +58,6 @@ from fedoperator.verdicts.result import find_result
 from fedtrain.contract import OUTPUT_RECEIPT_FILE, Role
 
 RESUME_HINT = "rerun the same command to resume"
-_TAKING_TURNS = (
-    "spec.pods: this machine has too few GPUs to keep all participants resident, so they take "
-    "turns, with new processes for each task"
-)
 _BUSY_INTERVAL = 0.01
 """Seconds between reconciliations while they keep changing something."""
 _MIN_INTERVAL = 0.05
@@ -164,6 +161,10 @@ def run(options: RunOptions) -> int:
         placement = site_offers.describe_placement(training.spec, options.gateway)
         for warning in (*placement, *machine.find_warnings(local_spec)):
             output.info(warning)
+        devices = DeviceChooser(machine, output)
+        executor.get_choice = devices.get_choice
+        if not training.status.terminal:
+            devices.start(training, local_spec)
         uncounted = list(ledgers.find_uncounted(training, local_spec, machine))
         for warning in uncounted:
             output.warn(warning)
@@ -171,11 +172,11 @@ def run(options: RunOptions) -> int:
             executor.on_hub_report = signals.wake
             tracking = TrackerProcess(folder, training, output)
             runner = Runner(folder, training, executor, tracking, output, suspension, gateway)
-            if gpu_sharing.must_take_turns(local_spec, len(machine.gpus)):
-                runner.takes_turns = True
-                output.warn(_TAKING_TURNS)
+            runner.takes_turns = devices.decision.takes_turns
             if gateway is not None and options.file is not None:
-                watcher = ParticipantWatcher(options.file, options.document, machine, output)
+                watcher = ParticipantWatcher(
+                    options.file, options.document, machine, devices, output
+                )
                 runner.apply_edits = watcher.update
             try:
                 code = runner.run(options, signals)

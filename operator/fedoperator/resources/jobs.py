@@ -17,7 +17,7 @@ from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.api.trainer import Resources, TrainerFields, count_gpus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
-from fedoperator.resources import corrections, network_policies, pod_settings, volumes
+from fedoperator.resources import cores, corrections, network_policies, pod_settings, volumes
 from fedoperator.resources.labels import (
     ATTEMPT_LABEL,
     EGRESS_LABEL,
@@ -567,6 +567,8 @@ def _container_env(workload: Workload) -> list[Object]:
         # may see a single device, which is enough if it has a single rank.
         if gpus := min(count_gpus(workload.trainer), workload.processes_per_node):
             own[contract.GPUS_ENV] = str(gpus)
+        if (threads := cores.count_requested_threads(workload.trainer) or 1) > 1:
+            own[contract.THREADS_ENV] = str(threads)
     # Escape each $, or Kubernetes would expand $(NAME), even within the user's parameters.
     variables: list[Object] = [
         {"name": name, "value": value.replace("$", "$$")} for name, value in own.items()

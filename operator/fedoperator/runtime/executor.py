@@ -22,7 +22,7 @@ from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds.observed import Failure, Observed, WorkloadState, WorkloadStatus
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime import gpu_sharing, local_commands, processes, status_file
+from fedoperator.runtime import device_choice, gpu_sharing, local_commands, processes, status_file
 from fedoperator.runtime.gateway import site_offers
 from fedoperator.runtime.gateway.gateway_process import GatewayProcess
 from fedoperator.runtime.local_commands import Machine
@@ -85,6 +85,8 @@ class Executor:
         """Function that a thread calls when the hub has a new report."""
         self.warn: Callable[[str], None] = lambda line: None
         """Function that prints a line for the user."""
+        self.get_choice: Callable[[str], device_choice.Choice | None] = lambda name: None
+        """Where `fedtrain run` has put a participant. A site decides for each task instead."""
         self._warnings: set[str] = set()
 
     def recover(self) -> None:
@@ -141,18 +143,31 @@ class Executor:
             self._gateway.notify()
 
     def _enqueue(self, child: WorkloadStatus, workload: Workload, machine: Machine) -> None:
-        name, available = workload.key.participant, len(self.machine.gpus)
-        request = gpu_sharing.build_request(name, workload.trainer, available)
+        request = self._build_request(workload)
         if request.refusal:
             result = TaskResult.from_failure(Failure.DATA, "GPUsMissing", request.refusal)
             self.record(result.apply_to(child))
             return
-        if request.warning and request.warning not in self._warnings:
-            self._warnings.add(request.warning)
-            self.warn(request.warning)
+        self._warn_once(request.warning)
         workload = replace(workload, trainer=request.trainer)
         child = replace(child, nodes=workload.nodes)
         self._queued[child.name] = QueuedWorkload(child, workload, machine, request)
+
+    def _build_request(self, workload: Workload) -> gpu_sharing.Request:
+        name, trainer, cards = workload.key.participant, workload.trainer, self.machine.cards
+        if trainer is None or not trainer.command:
+            return gpu_sharing.build_request(name, trainer, len(cards))
+        if (choice := self.get_choice(name)) is None:
+            choice = device_choice.choose_as_released(trainer, cards)
+            if choice.left_out:
+                device = choice.describe_device()
+                self._warn_once(f"device of {name}: {device}, because {choice.device_reason}")
+        return device_choice.build_request(name, trainer, choice, len(cards))
+
+    def _warn_once(self, line: str) -> None:
+        if line and line not in self._warnings:
+            self._warnings.add(line)
+            self.warn(line)
 
     def record(self, child: WorkloadStatus) -> None:
         """Keep the outcome of a task that had no processes of its own, like any finished one."""

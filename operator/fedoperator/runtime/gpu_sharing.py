@@ -1,7 +1,7 @@
 """Decides which of this machine's GPUs a workload gets, and whether it must wait for them.
 
-A trainer that asks for GPUs has them to itself, and so does a recipe, which uses any GPU that it
-sees. Any other script may or may not use one, so it shares the least busy cards instead of waiting.
+A trainer that asks for GPUs has them to itself, and so does a recipe, unless it was given a share
+of one. Any other script may or may not use one, so it shares the least busy cards without waiting.
 """
 
 import enum
@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from fedoperator.api.trainer import TrainerFields, count_gpus, processes_per_node
 from fedoperator.api.training import TrainingSpec
+from fedoperator.resources.cores import is_recipe
 from fedoperator.runtime.gpu_discovery import VISIBLE_ENV, parse_visible
 from fedtrain import contract
 
@@ -38,6 +39,8 @@ class Request:
         trainer: the trainer to run, which has fewer ranks if a recipe had to shrink.
         required: how many GPUs each node must be able to use, or else the script fails.
         pinned: the cards that trainer.env names.
+        allowed: the cards that it may get or see, if not all.
+        share, threads: as in its participant's `Choice`.
         warning: how the workload differs from what the training asks for.
         refusal: why it cannot run on this machine.
     """
@@ -48,6 +51,9 @@ class Request:
     per_node: int = 0
     required: int = 0
     pinned: tuple[str, ...] = ()
+    allowed: tuple[str, ...] | None = None
+    share: float | None = None
+    threads: int = 1
     warning: str = ""
     refusal: str = ""
 
@@ -72,14 +78,12 @@ def build_request(name: str, trainer: TrainerFields | None, available: int) -> R
     asked, nodes, ranks = count_gpus(trainer), trainer.nodes or 1, processes_per_node(trainer)
     if not available:
         return Request(trainer=trainer, use=Use.UNMANAGED, warning=_NO_GPU if asked else "")
-    for variable in trainer.env or ():
-        if variable.name == VISIBLE_ENV and variable.value_from is None:
-            pinned = parse_visible(variable.value or "")
-            required = min(asked, len(pinned))
-            return Request(trainer=trainer, use=Use.UNMANAGED, pinned=pinned, required=required)
+    if (pinned := find_pinned(trainer)) is not None:
+        required = min(asked, len(pinned))
+        return Request(trainer=trainer, use=Use.UNMANAGED, pinned=pinned, required=required)
     if not trainer.command:  # a key holder's opener
         return Request(trainer=trainer, use=Use.NONE)
-    if _is_recipe(trainer.command):
+    if is_recipe(trainer):
         return _fit_recipe(name, trainer, available)
     if nodes * asked > available:
         refusal = (
@@ -101,8 +105,12 @@ def build_request(name: str, trainer: TrainerFields | None, available: int) -> R
     return Request(trainer=trainer, use=Use.SHARED, nodes=nodes, per_node=ranks)
 
 
-def _is_recipe(command: Sequence[str]) -> bool:
-    return any(list(command[1:3]) == ["-m", info.module] for info in contract.RECIPES.values())
+def find_pinned(trainer: TrainerFields) -> tuple[str, ...] | None:
+    """The cards that trainer.env names, or None if it does not set the variable."""
+    for variable in trainer.env or ():
+        if variable.name == VISIBLE_ENV and variable.value_from is None:
+            return parse_visible(variable.value or "")
+    return None
 
 
 def _fit_recipe(name: str, trainer: TrainerFields, available: int) -> Request:
@@ -142,7 +150,8 @@ def choose_cards(
         for card in grant.cards
     }
     load = Counter(card for grant in held for card in grant.cards)
-    free = sorted((card for card in gpus if card not in taken), key=lambda card: load[card])
+    allowed = request.allowed or gpus
+    free = sorted((card for card in allowed if card not in taken), key=lambda card: load[card])
     if len(free) < request.count:
         return None
     return Grant(owner=owner, cards=tuple(free[: request.count]), is_exclusive=is_exclusive)
@@ -151,12 +160,17 @@ def choose_cards(
 def build_environment(
     request: Request, grant: Grant, gpus: Sequence[str], node: int
 ) -> dict[str, str]:
-    """The variables that show one node of a workload its GPUs."""
+    """The variables that show one node of a workload its GPUs and threads."""
     variables = {contract.GPUS_ENV: str(request.required)} if request.required else {}
+    if request.threads > 1:
+        variables[contract.THREADS_ENV] = str(request.threads)
+    if request.share is not None:
+        variables[contract.GPU_SHARE_ENV] = str(request.share)
     if request.use is Use.UNMANAGED:
         return variables
     own = grant.cards[node * request.per_node : (node + 1) * request.per_node]
-    others = [card for card in gpus if card not in own] if request.use is Use.SHARED else []
+    allowed = request.allowed or gpus
+    others = [card for card in allowed if card not in own] if request.use is Use.SHARED else []
     return variables | {VISIBLE_ENV: ",".join([*own, *others])}
 
 
@@ -166,11 +180,13 @@ def list_requests(spec: TrainingSpec, available: int) -> Iterator[Request]:
         yield build_request(party.name, spec.trainer_for(party), available)
 
 
-def must_take_turns(spec: TrainingSpec, available: int) -> bool:
-    """Whether a training's resident processes cannot all have their GPUs at once. As they keep them
-    while idle, the others would wait forever."""
-    if spec.pods != "Resident":
+def must_take_turns(requests: Collection[Request], gpus: Sequence[str]) -> bool:
+    """Whether resident processes may not all get their GPUs at once, in some order of starting. As
+    they keep them while idle, the others would wait forever."""
+    if not any(request.use is Use.EXCLUSIVE for request in requests):
         return False
-    requests = list(list_requests(spec, available))
-    needed = sum(request.count + len(request.pinned) for request in requests)
-    return needed > available and any(request.use is Use.EXCLUSIVE for request in requests)
+    for cards in {frozenset(request.allowed or gpus) for request in requests if request.count}:
+        rivals = (other for other in requests if cards.intersection(other.allowed or gpus))
+        if sum(other.count + len(other.pinned) for other in rivals) > len(cards):
+            return True
+    return False

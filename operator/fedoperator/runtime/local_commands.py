@@ -6,7 +6,7 @@ import secrets
 import shutil
 import socket
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from fedoperator.api.trainer import EnvVar, TrainerFields, count_accelerators
 from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import jobs
 from fedoperator.rounds.workloads import Workload
-from fedoperator.runtime import gpu_sharing, scratch, strategy_check
+from fedoperator.runtime import gpu_discovery, gpu_sharing, scratch, strategy_check
 from fedoperator.runtime.processes import Command
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
@@ -57,7 +57,7 @@ class Machine:
     """The local machine. `scripts` is the trainers' working directory, and `claims` and `secrets`
     map names to the directories from --claim and --secret. At a site, `runs_whole_training` is
     False and `base` is the directory of the downloaded base model. `gpus` names its GPUs as
-    CUDA_VISIBLE_DEVICES does."""
+    CUDA_VISIBLE_DEVICES does, and `inspected` has what torch says about them."""
 
     folder: RunDir
     scripts: Path
@@ -67,6 +67,16 @@ class Machine:
     runs_whole_training: bool = True
     base: Path | None = None
     gpus: tuple[str, ...] = ()
+    inspected: tuple[gpu_discovery.Card, ...] = ()
+
+    @property
+    def cards(self) -> tuple[gpu_discovery.Card, ...]:
+        return self.inspected or tuple(gpu_discovery.Card(name=name) for name in self.gpus)
+
+    def inspect_gpus(self, warn: Callable[[str], None]) -> "Machine":
+        """This machine with what torch says about its GPUs, which is asked only once."""
+        cards = self.inspected or gpu_discovery.inspect_cards(self.gpus, inherited_env(), warn)
+        return replace(self, inspected=cards)
 
     def build_commands(self, workload: Workload, uid: str) -> list[Command]:
         """One command per node. `uid` takes the place of the Job's uid."""
@@ -182,7 +192,7 @@ class Machine:
 
     def find_warnings(self, spec: TrainingSpec) -> Iterator[str]:
         """Notes about fields of the spec that have no effect on this machine."""
-        ignored = {name for _, trainer in _trainers(spec) for name in _list_ignored(trainer)}
+        ignored = {name for _, trainer in _trainers(spec) for name in _list_ignored(spec, trainer)}
         if spec.aggregation.resources is not None:
             ignored.add("aggregation.resources")
         if spec.aggregation.image not in (None, NO_IMAGE):
@@ -304,14 +314,18 @@ def _rendezvous_env() -> dict[str, str]:
     }
 
 
-def _list_ignored(trainer: TrainerFields) -> Iterator[str]:
+def _list_ignored(spec: TrainingSpec, trainer: TrainerFields) -> Iterator[str]:
     """The fields of a trainer that have no effect on this machine."""
+    has_accelerators = count_accelerators(trainer) > 0  # they set the ranks and GPUs
+    uses_cores = spec.recipe is not None and spec.budget is None and not has_accelerators
     for name, value in trainer.to_dict().items():
-        if name == "resources" and count_accelerators(trainer):  # they set the ranks and GPUs
+        if name == "resources" and (has_accelerators or uses_cores):
             named = {
                 resource for part in ("limits", "requests") for resource in value.get(part, ())
             }
             unused = named & {"cpu", "memory", "ephemeral-storage"}
+            if uses_cores:
+                unused.discard("cpu")
             yield from (f"{resource} in trainer.resources" for resource in unused)
         elif name not in _SUPPORTED_FIELDS and value != NO_IMAGE:
             yield f"trainer.{name}"

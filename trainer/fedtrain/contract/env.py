@@ -84,6 +84,13 @@ unset."""
 GPUS_ENV = "FEDTRAIN_GPUS"
 """Number of GPUs that this pod, or this node of `fedtrain run`, was given; unset without any."""
 
+GPU_SHARE_ENV = "FEDTRAIN_GPU_SHARE"
+"""The fraction of its GPU's memory that a recipe may take, if `fedtrain run` has divided it."""
+
+THREADS_ENV = "FEDTRAIN_THREADS"
+"""Number of threads for each rank of a recipe on CPUs; 1 if unset. It has no effect with
+OMP_NUM_THREADS, with a privacy budget, or in a training that began before 0.8.0."""
+
 FLUSH_ENV = "FEDTRAIN_FLUSH"
 """Whether participants flush an update to disk before they report it. `fedtrain run` sets it to 0,
 because one machine runs the whole training; otherwise it is unset."""

@@ -15,7 +15,7 @@ from typing import Any
 
 from fedtrain.common.limits import read_memory_limit
 from fedtrain.common.sizes import format_bytes
-from fedtrain.contract import GPUS_ENV
+from fedtrain.contract import GPU_SHARE_ENV, GPUS_ENV, THREADS_ENV, THREADS_READING
 from fedtrain.errors import TryAgain
 from fedtrain.log import log
 from fedtrain.supervisor import gpu_errors
@@ -63,7 +63,7 @@ def check_gpus(*, one_per_rank: bool = False) -> None:
         return
     import torch
 
-    cards = _list_cards()
+    cards = list_cards()
     if one_per_rank:
         needed = max(given, ranks if cards else 0)
     elif ranks > 1 and re.fullmatch("[^,]+", os.environ.get("CUDA_VISIBLE_DEVICES", "")):
@@ -71,13 +71,24 @@ def check_gpus(*, one_per_rank: bool = False) -> None:
     else:
         needed = given
     if len(cards) < needed:
-        why = gpu_errors.TOO_FEW if cards else explain_missing_gpus(_inspect_software())
+        why = gpu_errors.TOO_FEW if cards else explain_missing_gpus(inspect_software())
         message = f"torch sees {len(cards)} of the {_format_gpus(needed)} that it needs: {why}"
         raise TryAgain(gpu_errors.GPUS_MISSING, message)
     for card in cards[:needed]:
         if not has_kernels(card.major, card.minor, torch.cuda.get_arch_list()):
             found = f"{card.name} has compute capability {card.major}.{card.minor}"
             raise TryAgain(gpu_errors.GPUS_MISSING, f"{found}: {gpu_errors.NO_KERNELS}")
+
+
+def take_share(*, reading: int, is_private: bool) -> None:
+    """Let a recipe use the part of a GPU's memory, or else the cores, that this rank was given."""
+    import torch
+
+    if torch.cuda.is_available():
+        if share := os.environ.get(GPU_SHARE_ENV):  # only a single rank gets one
+            torch.cuda.set_per_process_memory_fraction(float(share))
+    elif THREADS_ENV in os.environ and reading >= THREADS_READING and not is_private:
+        torch.set_num_threads(int(os.environ[THREADS_ENV]))
 
 
 def find_gpu_to_check(model: Any) -> int | None:
@@ -129,8 +140,17 @@ def has_kernels(major: int, minor: int, architectures: Sequence[str]) -> bool:
 
 def log_devices(dtype: str) -> None:
     """Log, once for each node, where a recipe is about to compute."""
-    if _is_first_on_node():
-        log(f"computing in {dtype} on {_describe_devices(use_gpus=True)}")
+    import torch
+
+    if not _is_first_on_node():
+        return
+    line = f"computing in {dtype} on {_describe_devices(use_gpus=True)}"
+    if not torch.cuda.is_available():
+        threads = torch.get_num_threads()
+        line += f", with {threads} thread{'s' * (threads > 1)}"
+    elif GPU_SHARE_ENV in os.environ:
+        line += f", with {torch.cuda.get_per_process_memory_fraction():.1%} of its memory"
+    log(line)
 
 
 def log_model(model: Any, *, computes: bool) -> None:
@@ -167,13 +187,13 @@ def _count_given() -> int:
 
 def _describe_devices(*, use_gpus: bool) -> str:
     """The GPUs that torch sees, or else the CPU, with their memory."""
-    if not use_gpus or not (cards := _list_cards()):
+    if not use_gpus or not (cards := list_cards()):
         return f"the CPU ({format_bytes(read_memory_limit())})"
     kinds = collections.Counter((card.name, card.total_memory) for card in cards)
     return ", ".join(f"{n} x {name} ({format_bytes(size)})" for (name, size), n in kinds.items())
 
 
-def _list_cards() -> list[Any]:
+def list_cards() -> list[Any]:
     import torch
 
     if not torch.cuda.is_available():
@@ -183,7 +203,7 @@ def _list_cards() -> list[Any]:
     return [torch.cuda.get_device_properties(n) for n in range(torch.cuda.device_count())]
 
 
-def _inspect_software() -> Software:
+def inspect_software() -> Software:
     import torch
 
     version = ctypes.c_int()

@@ -29,9 +29,12 @@ this command is stopped, so run `fedtrain suspend DIR` first to stop them too. R
 training serves its final model to the sites that lack it."""
 
 EPILOG = """\
-Recipes, and scripts that ask for GPUs in trainer.resources, get GPUs of their own and wait until
-those are free. Other scripts share the least busy ones. Set CUDA_VISIBLE_DEVICES to choose the
-GPUs that this command hands out, or set it to nothing to use the CPU.
+The first lines name each participant's device and threads, which a resumed run keeps. Recipes, and
+scripts that ask for GPUs in trainer.resources, get GPUs of their own and wait until those are free.
+Other scripts share the least busy ones. A recipe that asks for none leaves out unusable and too
+small cards, and resident ones share a card if they fit. Set CUDA_VISIBLE_DEVICES to choose the GPUs
+that this command hands out, or set it to nothing to use the CPU. There, a recipe without a privacy
+budget uses the cores that it requests, or else a share of all, unless OMP_NUM_THREADS is set.
 
 Other pod settings, such as images, memory and volumes, are ignored. Map each data claim to a
 directory with --claim; scripts find it with fedtrain.data_dir() or $DATA. Environment variables

@@ -109,6 +109,8 @@ def run(options: SiteOptions) -> int:
             runs_whole_training=False,
             gpus=gpu_discovery.find_gpus(),
         )
+        if gpus:
+            machine = machine.inspect_gpus(terminal.log)
         executor = Executor(folder, machine, options.jobs)
         executor.warn = terminal.log
         executor.recover()

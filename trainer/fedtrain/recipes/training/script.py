@@ -82,6 +82,7 @@ def train(
 ) -> None:
     torch.manual_seed(0 if context.task is None else context.task.seed)  # for a new adapter or head
     devices.check_gpus(one_per_rank=True)
+    devices.take_share(reading=context.read_reading(), is_private=context.is_private)
     bf16 = has_fast_bf16()
     devices.log_devices("bfloat16" if bf16 else "float32")
     rank = fedtrain.adapter_rank(8) if settings.lora else None
