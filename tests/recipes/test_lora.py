@@ -10,6 +10,7 @@ from fedtrain.errors import ContractError
 from fedtrain.hf import merge
 from fedtrain.recipes.sft.settings import SFTSettings
 from fedtrain.recipes.training.context import read_context
+from fedtrain.recipes.training.experts import has_trained_experts
 from fedtrain.recipes.training.lora import add_lora
 from tests.support.models.adapters import Training
 from tests.support.models.checkpoints import a_multimodal_checkpoint, texts_of
@@ -96,6 +97,14 @@ def test_experts_get_an_adapter_if_they_are_named(a_training, base, tmp_path, ki
     model = adapt(base, "q_proj", "experts")
     assert sum(".experts" in name for name in list_adapted(model)) == 2
     train_and_merge(a_training(aggregation=aggregation), model, base, tmp_path)
+
+
+@pytest.mark.parametrize("kind", MIXTURES)
+def test_experts_count_as_trained_unless_the_adapter_leaves_them_out(base, kind):
+    save(kind, base)
+    assert has_trained_experts(AutoModelForCausalLM.from_pretrained(base))
+    assert has_trained_experts(adapt(base, "experts"))
+    assert not has_trained_experts(adapt(base))
 
 
 def test_a_script_may_let_peft_double_the_rank_of_fused_experts(a_training, base, tmp_path):

@@ -201,3 +201,20 @@ def test_a_training_warns_that_nf4_leaves_experts_unquantized(
     site.begin("--lora")
     site.run(site.task(steps=1, **options))
     assert capfd.readouterr().err.count("warning: recipe.quantization") == warnings
+
+
+@pytest.mark.parametrize(
+    ("kind", "words", "warnings"),
+    [
+        ("mixtral", [], 1),
+        ("mixtral", ["--lora"], 0),
+        ("llama", [], 0),
+    ],
+)
+def test_a_training_warns_once_that_experts_learn_without_a_balancing_loss(
+    site: Site, capfd: pytest.CaptureFixture[str], kind: str, words: list[str], warnings: int
+) -> None:
+    a_model(kind).save_pretrained(site.base)
+    site.begin(*words)
+    site.run(site.task(1, steps=1), site.task(2, steps=1))
+    assert capfd.readouterr().err.count("load-balancing loss") == warnings

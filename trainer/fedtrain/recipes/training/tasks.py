@@ -13,6 +13,7 @@ from fedtrain.participant.round import Round, bind_checkpoints
 from fedtrain.recipes.data import Split
 from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.evaluation import measure, measure_privately
+from fedtrain.recipes.training.experts import NO_BALANCING_LOSS, has_trained_experts
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.own_records import OwnRecords
 from fedtrain.recipes.training.privacy_unit import check_unit
@@ -43,6 +44,8 @@ class Tasks(ABC):
             settings = replace(settings, rounds=context.task.round)  # Alone may have fewer rounds.
         if warning := recipe.order.find_warning(rnd, settings, len(split.records), context):
             self._records.warn(warning)
+        if has_trained_experts(recipe.model):
+            self._records.warn(NO_BALANCING_LOSS)
         publish_files(split)
         fingerprint = self._records.compute_fingerprint(split)
         bind_checkpoints(rnd, fingerprint)
