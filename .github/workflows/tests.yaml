@@ -20,14 +20,15 @@ jobs:
         key: check-${{ hashFiles('constraints.txt', 'pyproject.toml') }}
     - run: make test
     - run: make test-slow
-  macos: # the example that needs no torch
+  macos: # the first two examples, which are still untried on a real Mac
     runs-on: macos-15
-    timeout-minutes: 20
+    timeout-minutes: 60
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
       with: {python-version: "3.11"}
     - run: make digits
+    - run: make run
   test-cluster:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
