@@ -7,6 +7,9 @@
 #
 # The target recipes-cpu, near the end, is recipes without CUDA.
 #
+# For other GPUs or older drivers, trainer and recipes take the build arguments TORCH, TORCHVISION
+# and TORCH_INDEX, which docs/tutorial/install.md describes.
+#
 # `make images` gives them the labels of a release.
 #
 # Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do. The controller
@@ -89,9 +92,16 @@ LABEL org.opencontainers.image.title="fedtrain/tracker" \
 
 # The trainer's packages take gigabytes, so the images trainer and recipes share this layer.
 FROM common AS torch
+ARG TORCH=""
+ARG TORCH_INDEX=""
+COPY requirements/other-torch.sh /opt/fedtrain/
 COPY requirements/trainer.txt /opt/fedtrain/
 RUN python3 -m venv /opt/fedtrain \
- && pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/trainer.txt
+ && if test -z "$TORCH$TORCH_INDEX"; then \
+      pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/trainer.txt; \
+    else \
+      sh /opt/fedtrain/other-torch.sh install /opt/fedtrain/trainer.txt; \
+    fi
 # On a GPU, Triton compiles a Python extension before its first kernel. The official Python images
 # have the headers for that, whereas Debian's Python has them in a package. NCCL loads the verbs
 # libraries for InfiniBand and RoCE, and falls back to TCP without them.
@@ -114,9 +124,17 @@ ENV PATH=$PATH:/usr/local/nvidia/bin \
 # The trainer with all that spec.recipe and `fedtrain site run` need. It does not start FROM trainer,
 # because every change of our code would then install these packages again.
 FROM torch AS recipes
+ARG TORCH=""
+ARG TORCHVISION=""
+ARG TORCH_INDEX=""
 COPY requirements/recipes.txt /opt/fedtrain/
-RUN pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/recipes.txt
+RUN if test -z "$TORCH$TORCHVISION"; then \
+      pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/recipes.txt; \
+    else \
+      sh /opt/fedtrain/other-torch.sh install /opt/fedtrain/recipes.txt; \
+    fi
 COPY constraints.txt /opt/fedtrain/
+RUN test -z "$TORCH" || sh /opt/fedtrain/other-torch.sh constrain /opt/fedtrain/constraints.txt
 RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
 RUN printf '#!/bin/sh\nexec /opt/fedtrain/bin/python -P -m fedoperator.cli "$@"\n' \
     > /opt/fedtrain/bin/fedtrain \
@@ -147,8 +165,10 @@ LABEL org.opencontainers.image.title="fedtrain/recipes" \
 
 # What is built FROM this installs more as root: USER root, RUN pip install ..., USER 65532:65532.
 FROM torch AS trainer
+ARG TORCH=""
 # What is built FROM this has its versions from here.
 COPY constraints.txt /opt/fedtrain/
+RUN test -z "$TORCH" || sh /opt/fedtrain/other-torch.sh constrain /opt/fedtrain/constraints.txt
 RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
 RUN python -m compileall -q /opt/fedtrain/code

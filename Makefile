@@ -274,6 +274,12 @@ SUFFIX =
 BUILD = $(BUILDER) build $(BUILD_OPTIONS) --build-arg VERSION=$(VERSION) \
 	--build-arg REVISION=$(shell git rev-parse HEAD) --build-arg SOURCE=$(SOURCE) \
 	--build-arg CREATED=$(shell TZ=UTC git log -1 --date=iso-strict-local --format=%cd | sed 's/+00:00/Z/')
+# Another torch for the images trainer and recipes. Only make's command line sets these, because
+# other tools' instructions leave variables with such names in the environment.
+TORCH =
+TORCHVISION =
+TORCH_INDEX =
+OTHER_TORCH = $(foreach name,TORCH TORCHVISION TORCH_INDEX,$(if $($(name)),--build-arg '$(name)=$($(name))'))
 
 .PHONY: image-controller image-tracker image-trainer image-recipes image-recipes-cpu images push
 image-controller: ## Build the controller's image: REGISTRY/controller:VERSION
@@ -281,9 +287,9 @@ image-controller: ## Build the controller's image: REGISTRY/controller:VERSION
 image-tracker: ## Build the tracker's image: REGISTRY/tracker:VERSION
 	$(BUILD) --target tracker -t $(REGISTRY)/tracker:$(IMAGE_TAG) .
 image-trainer: ## Build the trainer's image: REGISTRY/trainer:VERSION (gigabytes)
-	$(BUILD) --target trainer -t $(REGISTRY)/trainer:$(IMAGE_TAG) .
+	$(BUILD) --target trainer -t $(REGISTRY)/trainer:$(IMAGE_TAG) $(OTHER_TORCH) .
 image-recipes: ## Build the image for spec.recipe: REGISTRY/recipes:VERSION (gigabytes)
-	$(BUILD) --target recipes -t $(REGISTRY)/recipes:$(IMAGE_TAG) .
+	$(BUILD) --target recipes -t $(REGISTRY)/recipes:$(IMAGE_TAG) $(OTHER_TORCH) .
 image-recipes-cpu: ## Build it without CUDA, from TORCH_WHEEL: REGISTRY/recipes-cpu:VERSION
 	$(BUILD) --target recipes-cpu --build-arg TORCH_WHEEL="$$TORCH_WHEEL" \
 		-t $(REGISTRY)/recipes-cpu:$(IMAGE_TAG) .

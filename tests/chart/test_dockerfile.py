@@ -41,7 +41,7 @@ def stage(target: str) -> str:
 def installed(target: str) -> set[str]:
     """The packages that pip installs in one build stage, from a file with hashes."""
     (file,) = re.findall(
-        r"--require-hashes (?:\\\n +)?--requirement /opt/fedtrain/(\S+)", stage(target)
+        r"--require-hashes (?:\\\n +)?--requirement /opt/fedtrain/([\w.]+)", stage(target)
     )
     assert f"COPY requirements/{file} /opt/fedtrain/\n" in stage(target)
     assert len(re.findall(r"^[^#\n]*pip install", stage(target), re.M)) == 1
@@ -139,6 +139,53 @@ def test_the_cpu_wheel_needs_its_hash_and_the_pinned_version(tmp_path, fault, sa
     result = run_cpu_install(tmp_path, link, pip)
     assert said in result.stdout + result.stderr
     assert (result.returncode == 0) == (fault is None)
+
+
+def run_other_torch(
+    verb: str, file: Path, pip: str = 'echo "$@"', **variables: str
+) -> subprocess.CompletedProcess[str]:
+    """Run other-torch.sh with a shell command as pip. tests/e2e/test_other_torch.py uses the real
+    one, which downloads gigabytes."""
+    script = f'python() {{ :; }}; pip() {{ {pip}; }}; . "$0"'
+    command = ["sh", "-c", script, str(ROOT / "requirements/other-torch.sh"), verb, str(file)]
+    variables["PATH"] = os.environ["PATH"]
+    return subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60)
+
+
+@pytest.mark.parametrize(("image", "more"), [("trainer", []), ("recipes", ["torchvision==0.29.1"])])
+def test_only_another_torch_comes_from_its_index_and_all_other_pins_stay(tmp_path, image, more):
+    file = tmp_path / "pins.txt"
+    file.write_text((ROOT / f"requirements/{image}.txt").read_text())
+    before = read_pins(file)
+    others = {"TORCHVISION": "0.29.1", "TORCH_INDEX": "an-index"}
+    refused = run_other_torch("install", file, **others)
+    assert refused.returncode != 0
+    assert "TORCH:" in refused.stderr
+
+    pinned, torch = run_other_torch("install", file, TORCH="2.14.1", **others).stdout.splitlines()
+    assert "--require-hashes" in pinned
+    assert "an-index" not in pinned
+    allowed = PROJECT["optional-dependencies"]["trainer"]
+    assert torch.split()[2:] == ["--index-url", "an-index", "torch==2.14.1", *allowed, *more]
+    replaced = re.compile("torch|cuda|nvidia|triton")
+    assert read_pins(file) == {name: before[name] for name in before if not replaced.match(name)}
+
+
+def test_the_constraints_of_an_image_follow_its_torch(tmp_path):
+    file = tmp_path / "constraints.txt"
+    file.write_text("# pins\nnvidia-nvtx==13\npeft==1\nsympy==2\ntorch==2.15.0\ntorchvision==1\n")
+    run_other_torch("constrain", file, "echo sympy==1; echo torch==2.14.1+cu126", TORCH="2.14.1")
+    assert sorted(file.read_text().split()) == ["peft==1", "sympy==1", "torch==2.14.1+cu126"]
+    for target in ("trainer", "recipes"):
+        assert re.search(r"^ARG TORCH=.*other-torch.sh constrain", stage(target), re.M | re.S)
+
+
+def test_only_the_command_line_of_make_chooses_another_torch():
+    command = ["make", "-n", "images", "TORCH=2.14.1"]
+    variables = os.environ | {"TORCH_INDEX": "of-another-tool"}
+    said = subprocess.check_output(command, cwd=ROOT, env=variables, text=True, timeout=60)
+    assert re.findall(r"--target (\w+) .*'TORCH=2.14.1'", said) == ["trainer", "recipes"]
+    assert "TORCH_INDEX" not in said
 
 
 def labels(target: str) -> dict[str, str]:
