@@ -14,6 +14,7 @@ import datasets  # type: ignore[import-untyped]
 import peft
 import torch
 import transformers
+from peft.helpers import disable_input_dtype_casting
 from torch.nn.attention.varlen import varlen_attn
 
 from benchmarks.gpu_memory import rank
@@ -21,7 +22,7 @@ from benchmarks.gpu_memory.checkpoint import write_checkpoint
 from benchmarks.gpu_memory.rows import Row
 from benchmarks.gpu_steps.counts import Counts
 from benchmarks.gpu_steps.records import BATCH_SIZE, MAX_LENGTH, STEPS, write_records
-from benchmarks.gpu_steps.rows import RELEASED, RELEASED_READING
+from benchmarks.gpu_steps.rows import NO_INPUT_CASTS, RELEASED, RELEASED_READING
 from devcluster import simulated_gpu
 from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
@@ -78,11 +79,12 @@ def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: M
         folder / "base", dtype=torch.bfloat16, attn_implementation=attention
     )
     records = datasets.Dataset.from_json(str(folder / "train.jsonl"), cache_dir=str(folder))
-    common = {"per_device_train_batch_size": BATCH_SIZE, "max_length": MAX_LENGTH}
+    options = {"per_device_train_batch_size": BATCH_SIZE, "max_length": MAX_LENGTH, **fields}
+    skips_casts = options.pop(NO_INPUT_CASTS, False)
     library: Any = trl
     trainer = library.SFTTrainer(
         base,
-        library.SFTConfig(str(folder), max_steps=steps, save_strategy="no", **{**common, **fields}),
+        library.SFTConfig(str(folder), max_steps=steps, save_strategy="no", **options),
         train_dataset=records,
         processing_class=transformers.AutoTokenizer.from_pretrained(folder / "base"),
         peft_config=peft.LoraConfig(r=8, target_modules="all-linear", task_type="CAUSAL_LM"),
@@ -100,7 +102,8 @@ def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: M
     with contextlib.ExitStack() as patches:
         for name, stand_in in stand_ins.items():
             patches.enter_context(mock.patch.object(chunked_logprob, name, stand_in))
-        trainer.train()
+        with disable_input_dtype_casting(trainer.model, active=skips_casts):
+            trainer.train()
 
 
 SYSTEMS = {"fedtrain": train_with_fedtrain, RELEASED: train_as_released, "TRL": train_with_trl}
