@@ -17,17 +17,23 @@ _WHOLE_GPUS = re.compile(r"(nvidia|amd)\.com/gpu")
 _GPU_SHARES = re.compile(r"nvidia\.com/(gpu\.shared|mig-.+)")
 """Time-sliced replicas and MIG slices, several of which may appear as a single device."""
 
-_OTHER_ACCELERATORS = re.compile(
-    r"amd\.com/[sdtqc]px_nps\d"
-    r"|volcano\.sh/vgpu-number"
-    r"|gpu\.intel\.com/(i915|xe)"
+_WITHOUT_CUDA = re.compile(
+    r"gpu\.intel\.com/(i915|xe)"
     r"|habana\.ai/gaudi"
     r"|google\.com/tpu|cloud-tpus\.google\.com/(preemptible-)?v\d.*"
     r"|aws\.amazon\.com/neuron(core|device)?"
     r"|huawei\.com/(npu|Ascend\d+[A-Z]?\d?)"
     r"|cambricon\.com/v?mlu"
+    r"|mthreads\.com/v?gpu"
+)
+"""Accelerators that have a device type of their own in torch, such as xpu, hpu, xla or npu."""
+
+_OTHER_ACCELERATORS = re.compile(
+    r"amd\.com/[sdtqc]px_nps\d"
+    r"|volcano\.sh/vgpu-number"
     r"|hygon\.com/dcu(num)?"
-    r"|(mthreads\.com|metax-tech\.com|iluvatar\.(ai|com))/v?gpu"
+    r"|(metax-tech\.com|iluvatar\.(ai|com))/v?gpu"
+    rf"|{_WITHOUT_CUDA.pattern}"
 )
 
 _NO_ACCELERATORS = re.compile(
@@ -53,6 +59,11 @@ def count_gpus(limits: Limits) -> int:
     return max(_select(limits, _WHOLE_GPUS).values(), default=shares)
 
 
+def list_without_cuda(limits: Limits) -> list[str]:
+    """The resource names of a pod's accelerators that torch.cuda does not show."""
+    return list(_select(limits, _WITHOUT_CUDA))
+
+
 def is_known(name: str) -> bool:
     """Whether a resource is certainly an accelerator."""
     return any(kind.fullmatch(name) for kind in (_WHOLE_GPUS, _GPU_SHARES, _OTHER_ACCELERATORS))
@@ -66,6 +77,11 @@ def find_guessed(limits: Limits) -> str | None:
     counts = _list_extended(limits)
     unknown = [name for name in counts if not _NO_ACCELERATORS.search(name)]
     return next((name for name in unknown if counts[name] > 1), next(iter(unknown), None))
+
+
+def find_whole_gpu(limits: Limits) -> str | None:
+    """The resource name of a pod's whole GPUs, if it has any."""
+    return next(iter(_select(limits, _WHOLE_GPUS)), None)
 
 
 def find_sole_gpu(limits: Limits) -> str | None:

@@ -9,7 +9,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from fedoperator.api import API_VERSION, consent, rank_warnings, round, score_warnings, site
+from fedoperator.api import (
+    API_VERSION,
+    accelerator_warning,
+    consent,
+    rank_warnings,
+    round,
+    score_warnings,
+    site,
+)
 from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import resources, validate
 from fedoperator.client import cluster_fields
@@ -222,11 +230,13 @@ def format_problems(
 
 def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> Iterator[str]:
     """Warn about what a valid training lacks for a cluster and for `fedtrain run --listen`, and
-    about guessed numbers of ranks and doubtful settings for metrics."""
+    about unused accelerators, guessed numbers of ranks and doubtful settings for metrics."""
     yield from cluster_fields.describe_missing(document)
     if not is_site(document):
         spec = TrainingSpec.model_validate(cluster_fields.fill_in(document, sized=False)["spec"])
         yield from map(str, _check_resources(spec))
+        if unused := accelerator_warning.find_warning(spec):
+            yield unused
         yield from rank_warnings.list_warnings(spec)
         yield from direction.list_warnings(spec)
         yield from score_warnings.find_warnings(spec)

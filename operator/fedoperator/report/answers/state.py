@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import UTC
 
-from fedoperator.api import status_text
+from fedoperator.api import accelerator_warning, status_text
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import format_duration, pluralize
 from fedoperator.report import activity, markup, result_text, widgets
@@ -200,6 +200,8 @@ def _list_warnings(figures: ReportData) -> Iterator[str]:
             yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
         if warning := round_warnings.describe_not_finite(record.spec.round, record.status):
             yield warning
+    if unused := accelerator_warning.find_warning(figures.training.spec):
+        yield unused
     status = figures.training.status
     if status.unconfirmed_target and status.phase != "Succeeded":  # then the message has it
         yield status.unconfirmed_target

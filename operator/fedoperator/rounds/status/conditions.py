@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from fedoperator.api import reasons
+from fedoperator.api import accelerator_warning, reasons
 from fedoperator.api.base import Condition
 from fedoperator.api.reasons import Trait
 from fedoperator.api.status import Phase, TrainingStatus
@@ -19,7 +19,24 @@ def set_phase(
 ) -> TrainingStatus:
     """The status in this phase, with its conditions, as of the current spec."""
     status = status.replace(conditions=context.training.status.conditions)
-    return _set_phase(status, context.training.generation, phase, problem, context.now)
+    status = _set_phase(status, context.training.generation, phase, problem, context.now)
+    return _warn_of_accelerators(context, status)
+
+
+def _warn_of_accelerators(context: Context, status: TrainingStatus) -> TrainingStatus:
+    message = accelerator_warning.find_warning(context.spec)
+    if message is None:
+        return status
+    since = {c.type: c.last_transition_time for c in context.training.status.conditions}
+    warning = Condition(
+        type=accelerator_warning.CONDITION,
+        status="True",
+        reason=accelerator_warning.REASON,
+        message=message,
+        last_transition_time=since.get(accelerator_warning.CONDITION, context.now),
+        observed_generation=context.training.generation,
+    )
+    return status.replace(conditions=[*status.conditions, warning])
 
 
 def set_halted(
@@ -36,7 +53,8 @@ def set_halted(
         if problem.reason != "InvalidSpec":  # `decide` must still see a valid spec as new
             new = new.replace(observed_generation=old.observed_generation)
     named = [c.replace(reason=problem.reason) if c.type == "Blocked" else c for c in new.conditions]
-    warnings = [c for c in old.conditions if c.type == output_check.CONDITION]
+    kept = (accelerator_warning.CONDITION, output_check.CONDITION)
+    warnings = [c for c in old.conditions if c.type in kept]
     return new.replace(conditions=named + warnings, activity=None)
 
 

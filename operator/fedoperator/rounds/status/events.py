@@ -3,7 +3,7 @@
 import difflib
 from collections.abc import Iterator, Sequence
 
-from fedoperator.api import rank_warnings, score_warnings
+from fedoperator.api import accelerator_warning, rank_warnings, score_warnings
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import NOT_FINITE
@@ -35,6 +35,8 @@ def build_events(
 ) -> tuple[Event, ...]:
     found: list[Event] = []
     if after.observed_generation != before.observed_generation:
+        if unused := accelerator_warning.find_warning(spec):
+            found.append(Event(reason=accelerator_warning.REASON, message=unused, warning=True))
         for text in rank_warnings.list_warnings(spec)[:_MAX_RANK_WARNINGS]:
             found.append(Event(reason=rank_warnings.REASON, message=text, warning=True))
         for text in score_warnings.find_warnings(spec):

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from fedoperator.api import score_warnings
+from fedoperator.api import accelerator_warning, score_warnings
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import parsing
 from fedoperator.client import manifest
@@ -123,7 +123,10 @@ def run(options: argparse.Namespace) -> int:
         where = f"{options.file}: metadata.namespace is {namespace}, but -n is {options.namespace}"
         raise UsageError(f"{where}; remove one of them")
     spec = TrainingSpec.model_validate(given.training["spec"])
-    for warning in (*direction.list_warnings(spec), *score_warnings.find_warnings(spec)):
+    warnings = [*direction.list_warnings(spec), *score_warnings.find_warnings(spec)]
+    if unused := accelerator_warning.find_warning(spec):
+        warnings.append(unused)
+    for warning in warnings:
         print(escape.line(f"{options.file}: {warning}"), file=sys.stderr)
     server = KubeClient(options.namespace or namespace, options.kubeconfig, options.context)
     if options.claim or options.secret:
