@@ -6326,7 +6326,7 @@ spec:
                   properties:
                     type:
                       description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
-                        Reconciling or OutputWarning.'
+                        Reconciling, OutputWarning or AcceleratorWarning.'
                       maxLength: 253
                       minLength: 1
                       title: text

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from fedoperator.api import API_VERSION, rank_warnings
+from fedoperator.api import API_VERSION, accelerator_warning, rank_warnings
 from fedoperator.api.trainer import Trainer, count_gpus, processes_per_node
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
@@ -142,6 +142,48 @@ def test_the_warning_is_printed_by(command, tmp_path, capsys):
     file.write_text(json.dumps(a_document(trainer=GUESSED)))
     assert main.main([command, str(file)]) == 0
     assert "set trainer.processesPerNode" in capsys.readouterr().out
+
+
+def a_recipe_on(resource: str) -> dict:
+    return with_recipe() | {"trainer": {"image": "a", "resources": {"limits": {resource: 1}}}}
+
+
+@pytest.mark.parametrize(
+    ("resource", "warns"),
+    [
+        ("huawei.com/Ascend910", True),
+        ("gpu.intel.com/xe", True),
+        ("habana.ai/gaudi", True),
+        ("google.com/tpu", True),
+        ("amd.com/cpx_nps4", False),
+        ("volcano.sh/vgpu-number", False),
+        ("nvidia.com/gpu", False),
+    ],
+)
+def test_only_a_recipe_is_warned_of_an_accelerator_without_cuda(resource, warns):
+    given = a_recipe_on(resource)
+    assert bool(accelerator_warning.find_warning(a_training(**given).spec)) == warns
+    script = a_training(trainer=given["trainer"] | {"command": ["a"]})
+    assert accelerator_warning.find_warning(script.spec) is None
+
+
+@pytest.mark.parametrize("command", ["validate", "plan"])
+def test_an_unused_accelerator_is_named_by(command, tmp_path, capsys):
+    file = tmp_path / "federation.yaml"
+    file.write_text(json.dumps(a_document(**a_recipe_on("habana.ai/gaudi"))))
+    assert main.main([command, str(file)]) == 0
+    assert "habana.ai/gaudi, which recipes cannot use" in capsys.readouterr().out
+
+
+def test_the_status_names_an_unused_accelerator_until_it_is_removed():
+    cluster = a_cluster(**a_recipe_on("habana.ai/gaudi")).settle()
+    warning = cluster.training.status.conditions[-1]
+    assert warning.reason == "AcceleratorUnused"
+    cluster.advance_time(seconds=5)
+    assert warning in cluster.succeed_all().training.status.conditions
+    cluster.edit_spec(trainer={"image": "a"}).settle()
+    assert warning.type not in [one.type for one in cluster.training.status.conditions]
+    assert [event.warning for event in cluster.events if event.reason == warning.reason] == [True]
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from tests.support import docs
 from tests.support.planner import Planner, a_participant, with_gpus
 
 WORK = ("--records", "50k", "--record-tokens", "400", "--tokens-per-second", "40k")
+UNEQUAL = (*WORK, "--records", "south=10k")
 RECIPE = {"data": {"files": ["*.jsonl"], "holdOut": 0.05}, "epochs": 0.2, "batchSize": 32}
 HOSPITALS = {
     "rounds": 4,
@@ -40,7 +41,7 @@ def test_the_guide_shows_the_bill_of_the_readmes_manifest(tmp_path, capsys):
     ((_, manifest),) = docs.blocks(docs.DOCS.parent / "README.md", "yaml")
     (tmp_path / "notes.yaml").write_text(manifest)
     (tmp_path / "config.json").write_text(json.dumps(LLAMA_8B))
-    options = ["--model", str(tmp_path / "config.json"), *WORK]
+    options = ["--model", str(tmp_path / "config.json"), *UNEQUAL]
     assert main.main(["plan", str(tmp_path / "notes.yaml"), *options]) == 0
     output = capsys.readouterr().out
     assert "nvidia.com/gpu 8 at once" in output
@@ -152,3 +153,84 @@ def test_a_training_on_cpus_has_no_bill(plan):
 def test_records_cannot_be_longer_than_max_length(plan):
     code, output = plan.run("--record-tokens", "3k")
     assert (code, "maxLength" in output) == (1, True)
+
+
+def give_gpus(**counts):
+    return [a_participant(name, trainer=with_gpus(count)) for name, count in counts.items()]
+
+
+def test_a_smaller_participant_waits_and_the_rest_of_the_plan_stays(plan):
+    equal, unequal = read(plan, *WORK), read(plan, *UNEQUAL)
+    old, new = equal.pop("bill"), unequal.pop("bill")
+    assert equal == unequal
+    assert new["cost"]["seconds"] == old["cost"]["seconds"]
+    assert new["cost"]["share"] == pytest.approx(0.6 * old["cost"]["share"])
+    assert new["waiting"]["waited"] == {"south": pytest.approx(4 * (95 - 19))}
+    assert (old["waiting"], new["waiting"]["share"]) == (None, pytest.approx(0.4))
+
+
+@pytest.mark.parametrize(
+    ("before", "spec", "north", "south"),
+    [
+        (with_gpus(4), {}, 4, 1),
+        (with_gpus(4), {"pods": "PerRound", "recipe": RECIPE | {"fsdp": True}}, 4, 1),
+        (with_gpus(2, nodes=2), {}, 4, 1),
+        (with_gpus(1), {}, 5, 1),
+        (with_gpus(1), {"recipe": RECIPE | {"batchSize": 8}}, 2, 1),
+    ],
+)
+def test_the_balanced_gpus_cost_what_it_says(plan, before, spec, north, south):
+    old = read(plan, *UNEQUAL, trainer=before, evaluation={}, **spec)["bill"]
+    assert old["balanced"]["gpus"] == {"north": north, "south": south}
+    speed = f"--tokens-per-second={80_000 * north // old['gpus']}"
+    changed = give_gpus(north=north, south=south)
+    new = read(plan, *UNEQUAL, speed, participants=changed, evaluation={}, **spec)["bill"]
+    assert old["balanced"]["gpu_hours"] == pytest.approx(new["cost"]["gpu_hours"], rel=0.001)
+    assert new["balanced"] is None
+
+
+def test_a_sharded_model_keeps_the_gpus_that_its_memory_needs(plan):
+    sharded = {"recipe": RECIPE | {"fsdp": True}}
+    assert "more memory" in str(read(plan, *UNEQUAL, **sharded)["bill"]["advice"])
+    told = read(plan, *UNEQUAL, "--gpu-memory=16GB", **sharded)
+    south = told["bill"]["balanced"]["gpus"]["south"]
+    assert south > 1
+    assert "would not safely fit" in str(told["bill"]["advice"])
+    assert "T4" in str(told["remarks"])
+    advised = HOSPITALS | sharded | {"trainer": with_gpus(south)}
+    assert plan.judge("16GB", **advised)["verdict"] == "fits"
+
+
+def test_the_slowest_is_not_always_the_largest(plan):
+    told = read(plan, *WORK, "--records=south=25k", participants=give_gpus(north=4, south=1))
+    assert told["bill"]["waiting"]["slowest"] == "south"
+    assert told["round"]["training"] == pytest.approx(4750 * 400 / 40_000)
+    speeds = ("--tokens-per-second=north=40k", "--tokens-per-second=south=4k")
+    waiting = read(plan, "--records=50k", "--records=south=10k", *speeds)["bill"]["waiting"]
+    assert (waiting["slowest"], waiting["share"]) == ("south", pytest.approx(0.25))
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"recipe": {"steps": 50}},
+        {"recipe": {"duration": "5m"}, "weight": {"by": "Tokens"}},
+        {"selection": {"fraction": 0.5}},
+    ],
+)
+def test_nobody_waits_in_rounds_of_a_fixed_length_or_with_one_participant(plan, spec):
+    bill = read(plan, *UNEQUAL, **spec)["bill"]
+    assert (bill["waiting"]["share"], bill["balanced"]) == (0, None)
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        (["--records=west=1k"], "west"),
+        (["--records=north=1k"], "south"),
+        ([*WORK, "--tokens-per-second=south=1k"], "either"),
+    ],
+)
+def test_values_by_name_must_match_the_participants(plan, options, named):
+    code, output = plan.run(*options, **HOSPITALS)
+    assert (code, named in output) == (1, True)

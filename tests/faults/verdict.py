@@ -12,7 +12,7 @@ from tests.faults.mirror import Object, View
 from tests.support.controller.harness import NAME
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
-_MEASURED = frozenset({"durations", "accelerators"})
+_MEASURED = frozenset({"durations", "accelerators", "taskEnds"})
 """Fields of a FederatedRound with measured seconds, which differ in every run."""
 
 _COUNTED = (

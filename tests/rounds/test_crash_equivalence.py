@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.release]
 
 STEPS = 60
 FAILURES = [Failure.FREE, Failure.COUNTED, Failure.COUNTED, Failure.DATA, Failure.CONTRACT]
-CLOCKS = {"started_at", "durations", "accelerators", "resource_version"}
+CLOCKS = {"started_at", "durations", "accelerators", "task_ends", "resource_version"}
 
 
 def _merged(*parts: Mapping[str, Any]) -> dict[str, Any]:

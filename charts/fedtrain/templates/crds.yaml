@@ -9068,7 +9068,7 @@ spec:
                   properties:
                     type:
                       description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
-                        Reconciling or OutputWarning.'
+                        Reconciling, OutputWarning or AcceleratorWarning.'
                       maxLength: 253
                       minLength: 1
                       title: text
@@ -9573,6 +9573,38 @@ spec:
                       processes measured.
                     type: number
                 type: object
+              taskEnds:
+                items:
+                  description: When a participant's training ended, from which its waiting for the
+                    others follows.
+                  properties:
+                    name:
+                      description: Name of the participant.
+                      maxLength: 253
+                      title: text
+                      type: string
+                    seconds:
+                      description: Seconds that the round had spent in the phase Training by then.
+                        They include starting pods, earlier attempts and a site's transfers.
+                      type: number
+                    gpus:
+                      description: Number of GPUs that the training requested for the participant.
+                      type: integer
+                    resident:
+                      type: boolean
+                      description: True if the training ran with resident pods.
+                    missing:
+                      type: boolean
+                      description: True if the task ended without an update.
+                  required:
+                  - name
+                  - seconds
+                  type: object
+                maxItems: 100
+                type: array
+                description: When each participant's training ended. It is absent with a privacy budget,
+                  and with more than 100 invited participants.
+                x-kubernetes-list-type: atomic
               publishedAt:
                 format: date-time
                 type: string

@@ -134,6 +134,29 @@ class Accelerators(StatusModel):
     """Accelerator seconds of the attempts that reported a result, as their processes measured."""
 
 
+MAX_TASK_ENDS = 100
+
+
+class TaskEnd(StatusModel):
+    """When a participant's training ended, from which its waiting for the others follows."""
+
+    name: ShortText
+    """Name of the participant."""
+
+    seconds: float
+    """Seconds that the round had spent in the phase Training by then. They include starting pods,
+    earlier attempts and a site's transfers."""
+
+    gpus: int = 0
+    """Number of GPUs that the training requested for the participant."""
+
+    resident: bool | None = None
+    """True if the training ran with resident pods."""
+
+    missing: bool | None = None
+    """True if the task ended without an update."""
+
+
 Durations = Annotated[
     dict[str, Annotated[float, Field(ge=0)]], Field(max_length=10, json_schema_extra=ATOMIC)
 ]
@@ -199,6 +222,10 @@ class RoundStatus(StatusModel):
 
     accelerators: Accelerators | None = None
     """Accelerator time of the participants' pods that have ended, if they have accelerators."""
+
+    task_ends: Annotated[list[TaskEnd], Field(max_length=MAX_TASK_ENDS)] | None = None
+    """When each participant's training ended. It is absent with a privacy budget, and with more
+    than 100 invited participants."""
 
     published_at: datetime | None = None
     """When the global model was published. The evaluation of the model may end later."""

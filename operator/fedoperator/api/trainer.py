@@ -355,3 +355,8 @@ def count_accelerators(trainer: TrainerFields) -> int:
 def count_gpus(trainer: TrainerFields) -> int:
     """Number of GPUs in the limits of each pod that torch.cuda should show, or 0."""
     return accelerators.count_gpus(trainer.limits)
+
+
+def count_all_gpus(trainer: TrainerFields) -> int:
+    """Number of those GPUs in all pods of a participant."""
+    return (trainer.nodes or 1) * count_gpus(trainer)

@@ -53,7 +53,7 @@ class Forecast:
         per_round: the pods of the round with the most pods.
         per_round_resources: the most of each resource that a round's new pods request.
         at_most, held: peak number of concurrent pods, and each resource's own peak.
-        moments, initializes: as in `DryRun`.
+        moments, initializes, invited: as in `DryRun`.
         invited_share: the share of the rounds in which each participant trains, also at a site.
         evaluations: the number of global models that are evaluated.
         jobs: peak number of Jobs, including finished ones, which stay for two rounds.
@@ -69,6 +69,7 @@ class Forecast:
     at_most: int
     moments: tuple[tuple[Workload, ...], ...]
     initializes: bool
+    invited: Mapping[int, tuple[str, ...]]
     invited_share: Mapping[str, float]
     evaluations: int
     jobs: int
@@ -112,6 +113,7 @@ def build_forecast(
         at_most=max(sum(w.nodes for w in moment) for moment in run.moments),
         moments=run.moments,
         initializes=run.initializes,
+        invited=run.invited,
         invited_share={name: n / len(run.invited) for name, n in invitations.items()},
         evaluations=_count_evaluations(spec),
         jobs=run.jobs,

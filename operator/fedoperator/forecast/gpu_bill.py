@@ -4,14 +4,16 @@ All GPUs count as rented from the first pod that needs one to the last, also whi
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from fedoperator.api.participant import Participant
-from fedoperator.api.trainer import count_gpus
+from fedoperator.api.round_status import TaskEnd
+from fedoperator.api.trainer import count_all_gpus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.forecast import round_time
+from fedoperator.forecast import gpu_fit, round_time
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.round_time import RoundTime
+from fedoperator.verdicts.waiting import Waiting, sum_waiting
 
 EVALUATION_SPEEDUP = 2
 """An evaluation has no backward pass, which is about half of a step with LoRA."""
@@ -25,9 +27,15 @@ _NOTICEABLE_SHARE = 0.01
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Durations:
-    """The seconds of a round, of reading the base model once, and of one evaluation's passes."""
+    """The seconds of a round, of reading the base model once, and of one evaluation's passes.
+
+    `steps` has the seconds of each participant's steps in a round, and `all_steps` the sum over all
+    rounds of the longest among the invited.
+    """
 
     round: RoundTime
+    steps: Mapping[str, float]
+    all_steps: float
     base: float
     evaluation: float
 
@@ -55,8 +63,7 @@ class Cost:
 
 
 def sum_gpus(spec: TrainingSpec, parties: Iterable[Participant]) -> int:
-    trainers = map(spec.trainer_for, parties)
-    return sum((trainer.nodes or 1) * count_gpus(trainer) for trainer in trainers)
+    return sum(count_all_gpus(spec.trainer_for(party)) for party in parties)
 
 
 def count_rented(spec: TrainingSpec, needs: Forecast) -> int:
@@ -69,13 +76,36 @@ def count_rented(spec: TrainingSpec, needs: Forecast) -> int:
     return in_cluster + sum(own[party.name] for party in spec.parties if party.site)
 
 
+def estimate_waiting(spec: TrainingSpec, needs: Forecast, steps: Mapping[str, float]) -> Waiting:
+    """The waiting in all rounds, if each participant's `steps` take so many seconds in one."""
+    ends = {
+        name: TaskEnd(
+            name=name,
+            seconds=steps[name],
+            gpus=sum_gpus(spec, [one]),
+            resident=spec.pods == "Resident",
+        )
+        for name, one in spec.by_name.items()
+    }
+    found = sum_waiting([[ends[name] for name in names] for names in needs.invited.values()])
+    factor = spec.rounds / found.rounds  # A long training is simulated only in part.
+    return replace(
+        found,
+        rounds=spec.rounds,
+        seconds=factor * found.seconds,
+        waited={name: factor * seconds for name, seconds in found.waited.items()},
+        gpu_seconds=factor * found.gpu_seconds,
+    )
+
+
 def estimate_cost(spec: TrainingSpec, needs: Forecast, times: Durations, disk: float) -> Cost:
     """`disk` is in bytes per second. The training must have GPUs."""
     seconds = _time_parts(spec, needs, times)
     gpus = count_rented(spec, needs)
     hours = gpus * sum(seconds.values()) / _HOUR
-    training_gpus = sum(
-        needs.invited_share.get(one.name, 0) * sum_gpus(spec, [one]) for one in spec.participants
+    in_steps = spec.rounds * sum(
+        needs.invited_share.get(name, 0) * sum_gpus(spec, [one]) * times.steps[name]
+        for name, one in spec.by_name.items()
     )
     savings = []
     for change, saved in _list_shortcuts(spec, needs, times, disk):
@@ -85,14 +115,21 @@ def estimate_cost(spec: TrainingSpec, needs: Forecast, times: Durations, disk: f
     if (each := _count_replicas(spec)) > 1:
         waiting = seconds[_STARTS] + seconds[_BASE] + seconds[_BETWEEN]
         change = f"use one GPU for each participant, whose steps take up to {each} times as long"
+        if any(_has_larger_passes_alone(spec, one) for one in spec.parties):
+            change += " and need more memory, because a pass then has more records"
         savings.append(Saving(change, (gpus - gpus / each) * waiting / _HOUR))
-    best = max(savings, key=lambda one: one.gpu_hours)
     return Cost(
         seconds={name: part for name, part in seconds.items() if part},
         gpu_hours=hours,
-        share=training_gpus * seconds[_STEPS] / _HOUR / hours,
-        saving=best if best.gpu_hours >= _NOTICEABLE_SHARE * hours else None,
+        share=in_steps / _HOUR / hours,
+        saving=choose_saving(savings, hours),
     )
+
+
+def choose_saving(savings: Iterable[Saving | None], hours: float) -> Saving | None:
+    """The largest, unless it is next to nothing beside a bill of so many GPU hours."""
+    best = max(filter(None, savings), key=lambda one: one.gpu_hours)
+    return best if best.gpu_hours >= _NOTICEABLE_SHARE * hours else None
 
 
 def _count_replicas(spec: TrainingSpec) -> int:
@@ -101,6 +138,11 @@ def _count_replicas(spec: TrainingSpec) -> int:
     if spec.recipe is None or spec.recipe.fsdp or spec.recipe.duration or len(counts) > 1:
         return 1
     return counts.pop()
+
+
+def _has_larger_passes_alone(spec: TrainingSpec, party: Participant) -> bool:
+    setup = gpu_fit.describe_setup(spec, party)
+    return replace(setup, gpus=1).rows > setup.rows
 
 
 def _time_parts(spec: TrainingSpec, needs: Forecast, times: Durations) -> dict[str, float]:
@@ -114,7 +156,7 @@ def _time_parts(spec: TrainingSpec, needs: Forecast, times: Durations) -> dict[s
         start = round_time.POD_START_SECONDS + times.base
         alone = start + spec.rounds * rnd.training + times.evaluation
     return {
-        _STEPS: spec.rounds * rnd.training,
+        _STEPS: times.all_steps,
         _STARTS: starts * round_time.POD_START_SECONDS,
         _BASE: starts * times.base,
         _BETWEEN: spec.rounds * between,

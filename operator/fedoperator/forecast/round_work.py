@@ -7,7 +7,7 @@ from fedoperator.api.training import TrainingSpec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Work:
-    """What the user has said about the slowest participant. The rest is None.
+    """What the user has said about a participant. The rest is None.
 
     Attributes:
         records: the number in recipe.data.files, including those that are held out.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from fedoperator.api.round import FederatedRound
-from fedoperator.report import curves, markup, sections
+from fedoperator.report import curves, markup, sections, waiting_text
 from fedoperator.report.answers import result
 from fedoperator.report.curves import Curve, ParticipantValue
 from fedoperator.report.markup import Cell, Exact, Raw, element
@@ -60,7 +60,8 @@ def render_updates(figures: ReportData) -> Raw:
 
 def render_timing(figures: ReportData) -> Raw:
     table = _fold_numbers("time-data", figures, lambda: sections.render_timing(figures))
-    return markup.join([_TIMING, table])
+    waited = waiting_text.describe(figures.training.spec, figures.records)
+    return markup.join([_TIMING, markup.note(waited) if waited else None, table])
 
 
 def _fold_numbers(key: str, figures: ReportData, render_table: Callable[[], Raw]) -> Raw:

@@ -1,6 +1,7 @@
 """`fedtrain describe NAME`: show a training's status, metrics and problems."""
 
 import argparse
+import dataclasses
 import functools
 import shlex
 import sys
@@ -11,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from fedoperator.api import status_text
+from fedoperator.api import accelerator_warning, status_text
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.task_status import TaskStatus
@@ -28,7 +29,7 @@ from fedoperator.common.formatting import (
     seconds_between,
 )
 from fedoperator.local import console
-from fedoperator.report import activity, result_text, scores_table
+from fedoperator.report import activity, result_text, scores_table, waiting_text
 from fedoperator.report.answers import next_steps
 from fedoperator.report.sites_table import SiteView
 from fedoperator.rounds.participants import quarantine
@@ -38,7 +39,15 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import outlook, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
-from fedoperator.verdicts import better_round, by_label, direction, guarantee, memorization, result
+from fedoperator.verdicts import (
+    better_round,
+    by_label,
+    direction,
+    guarantee,
+    memorization,
+    result,
+    waiting,
+)
 from fedtrain.contract import Role, describe_shared_noise, format_epsilon
 
 if TYPE_CHECKING:
@@ -88,7 +97,9 @@ def run(options: argparse.Namespace) -> int:
     if sites_error:
         print(escape.line(sites_error), file=sys.stderr)
     if options.output == "json":
-        more = {"sites": [site.to_json() for site in sites]} if sites else {}
+        more: dict[str, Any] = {"sites": [site.to_json() for site in sites]} if sites else {}
+        if waited := waiting.measure_waiting(records):
+            more["waiting"] = dataclasses.asdict(waited)
         parsing.print_json(to_json(training, records, events) | more)
         return 0
     interrupted = not (found.is_active or training.status.terminal)
@@ -235,6 +246,8 @@ def summarize(
         *_describe_models(training, records),
         *(_describe_budget(training, records[-1]) if records else ()),
         *_describe_sealing(training),
+        ("Idle time", waiting_text.describe(training.spec, records)),
+        ("Warning", accelerator_warning.find_warning(training.spec) or ""),
         *_describe_problems(training.status, records),
         ("Failure log", hints.format_failure_logs(training, records, name, flags)),
     ]
@@ -247,7 +260,8 @@ def summarize(
         fields.append(("Next step", _suggest_use(training, name, flags)))
     for label, value in fields:
         start = f"{label + ':':<13}"
-        if label == "Metrics":  # other lines may have a command or path, which must stay whole
+        # Other lines may have a command or path, which must stay whole.
+        if value and label in ("Metrics", "Idle time"):
             yield from textwrap.wrap(start + value, table.WIDTH, subsequent_indent=" " * len(start))
         elif value:
             yield start + value

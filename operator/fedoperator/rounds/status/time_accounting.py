@@ -1,13 +1,16 @@
-"""Measures a round's phase durations and accelerator time. No decision depends on them."""
+"""Measures a round's phases, tasks and accelerator time. No decision depends on them."""
 
 from datetime import datetime
 
 from fedoperator.api import trainer
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.round_status import Accelerators, RoundStatus
+from fedoperator.api.round_status import MAX_TASK_ENDS, Accelerators, RoundStatus, TaskEnd
 from fedoperator.api.status import TrainingStatus
+from fedoperator.common import pauses
 from fedoperator.rounds.context import Context
 from fedtrain.contract import Role
+
+_REPORTED = ("Reported", "Accepted", "Rejected")
 
 
 def record_times(
@@ -18,6 +21,7 @@ def record_times(
     return rnd.with_status(
         **_update_durations(context, after, old, rnd.status),
         accelerators=_update_accelerator_time(context, rnd.spec.round, old, rnd.status),
+        task_ends=_update_task_ends(context, rnd.spec.round, old, rnd.status),
     )
 
 
@@ -45,6 +49,46 @@ def _elapsed(context: Context, since: datetime, until: datetime | None = None) -
     return max(0.0, (context.clamp(until) - context.clamp(since)).total_seconds())
 
 
+def _update_task_ends(
+    context: Context, number: int, old: RoundStatus, new: RoundStatus
+) -> list[TaskEnd] | None:
+    """With a budget there are none, because a duration tells about the number of records."""
+    spec = context.spec
+    if spec.budget is not None or len(new.participants) > MAX_TASK_ENDS:
+        return None
+    known = {end.name: end for end in new.task_ends or ()}
+    were_open = {task.name for task in old.participants if task.is_open}
+    ends = []
+    for task in new.participants:
+        if task.is_open:
+            continue
+        if task.name in were_open:
+            job = context.find_job(Role.TRAIN, number, task)
+            has_update = task.state in _REPORTED
+            # An update may have arrived while no operator ran.
+            ended_at = job.ended_at if job and has_update else None
+            party = spec.participant(task.name)
+            known[task.name] = TaskEnd(
+                name=task.name,
+                seconds=_time_training(context, old, context.clamp(ended_at)),
+                gpus=trainer.count_all_gpus(spec.trainer_for(party)) if party else 0,
+                resident=spec.pods == "Resident" or None,
+                missing=not has_update or None,
+            )
+        if task.name in known:
+            ends.append(known[task.name])
+    return ends or None
+
+
+def _time_training(context: Context, old: RoundStatus, until: datetime) -> float:
+    """The seconds in the phase Training, apart from those in which `fedtrain run` was stopped."""
+    seconds = old.durations.get("Training", 0.0)
+    if _effective_phase(context.training.status, old) == "Training":
+        since = min(context.clamp(old.phase_since or old.started_at), until)
+        seconds += pauses.measure(since, until, context.pauses).total_seconds()
+    return round(seconds, 3)
+
+
 def _update_accelerator_time(
     context: Context, number: int, old: RoundStatus, new: RoundStatus
 ) -> Accelerators | None:
@@ -57,7 +101,7 @@ def _update_accelerator_time(
         same = (after.state, after.attempt) == (before.state, before.attempt)
         if same or not before.is_open or role in (Role.INIT, Role.OPEN):
             continue
-        reported = after.state in ("Reported", "Accepted", "Rejected")
+        reported = after.state in _REPORTED
         measured, ran = (after.seconds or 0.0) if reported else 0.0, 0.0
         if before.state == "Running" and before.started_at is not None:
             job = context.find_job(role, number, before)

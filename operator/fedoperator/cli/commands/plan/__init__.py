@@ -7,11 +7,12 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from fedoperator.api import rank_warnings
+from fedoperator.api import accelerator_warning, rank_warnings
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.plan import (
+    balance,
     base_config,
     bill,
     capacity,
@@ -22,6 +23,7 @@ from fedoperator.cli.commands.plan import (
     model_size,
     output,
     privacy,
+    work,
 )
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
@@ -110,20 +112,27 @@ def add_parser(commands: parsing.Commands) -> None:
     )
     plan.add_argument(
         "--tokens-per-second",
-        metavar="N",
-        type=costs.parse_token_speed,
-        help="training speed of the slowest participant, as `fedtrain watch` shows it",
+        metavar="[NAME=]N",
+        type=work.parse_speed,
+        action="append",
+        default=[],
+        help="training speed of the slowest participant, as `fedtrain watch` shows it; if the "
+        "cards differ, name each participant instead, e.g. south=8k",
     )
     plan.add_argument(
         "--records",
-        metavar="N",
-        type=bill.parse_count,
-        help="number of that participant's records, e.g. 50k, to time recipe.epochs and holdOut",
+        metavar="[NAME=]N",
+        type=work.parse_records,
+        action="append",
+        default=[],
+        help="number of the slowest participant's records, e.g. 50k, to time recipe.epochs and "
+        "holdOut; name those that have another number, e.g. south=10k, to count the waiting and "
+        "find the GPUs that would finish together",
     )
     plan.add_argument(
         "--record-tokens",
         metavar="N",
-        type=bill.parse_count,
+        type=work.parse_count,
         help="mean number of tokens in a record (default: recipe.maxLength)",
     )
     plan.add_argument(
@@ -171,7 +180,7 @@ def run(options: argparse.Namespace) -> int:
         model = model_size.derive(spec, base.shape)
     if spec.only_evaluates and (options.patients is not None or options.line is not None):
         raise UsageError("--patients and --line are about training, but rounds: 0 only evaluates")
-    work = bill.read_work(spec, options)
+    works = work.read_works(spec, options)
     private = privacy.plan_local_steps(spec, options)
     roster = privacy.read_roster(spec, options.roster)
     noise = privacy.compare_noise(spec, roster)
@@ -196,22 +205,28 @@ def run(options: argparse.Namespace) -> int:
     if spec.model.hub and site and site.base:
         needs = estimate.add_fetched_base(needs, site.base)
     disk = options.disk or round_time.USUAL_DISK
-    timing = None
-    if seconds := costs.time_training(spec, work):
-        if model is not None and site is not None:
-            timing = round_time.estimate_round(
-                spec, needs, model, site, training=seconds, disk=disk, line=over_line
-            )
-        elif options.tokens_per_second and model is None:
-            raise UsageError(
-                "--tokens-per-second needs the model's size; set HF_TOKEN for a gated base model, "
-                f"give its config.json as --model, or {model_size.UNKNOWN}"
-            )
+
+    def time_round(variant: TrainingSpec, steps: float) -> round_time.RoundTime | None:
+        if model is None or site is None:
+            return None
+        return round_time.estimate_round(
+            variant, needs, model, site, training=steps, disk=disk, line=over_line
+        )
+
+    seconds = costs.time_training(spec, works.slowest)
+    if seconds and options.tokens_per_second and model is None:
+        raise UsageError(
+            "--tokens-per-second needs the model's size; set HF_TOKEN for a gated base model, "
+            f"give its config.json as --model, or {model_size.UNKNOWN}"
+        )
+    timing = time_round(spec, seconds) if seconds else None
+    shape = None if any(group.unknown for group in on_gpus) else base.shape
     lacks_line = over_line is None and any(one.site for one in spec.participants)
     inputs = bill.Inputs(
-        work=work,
+        works=works,
         training=seconds,
-        timing=timing,
+        time_round=time_round,
+        memory=balance.Memory(model=shape, cards=dict(options.gpu_memory)),
         base=site.base if site else None,
         disk=disk,
         lacks_line=lacks_line,
@@ -226,6 +241,9 @@ def run(options: argparse.Namespace) -> int:
         *gpus.find_shortfalls(on_gpus),
     ]
     remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
+    if unused := accelerator_warning.find_warning(spec):
+        remarks.append(f"warning: {unused}")
+    remarks += gpus.warn_of_float32(on_gpus)
     if site is not None:
         remarks += costs.warn_of_short_grace(spec, site, disk)
         remarks += costs.warn_of_little_memory(spec, site)
@@ -380,7 +398,7 @@ def _format_resources(amounts: Mapping[str, Decimal]) -> str:
 
 def _to_json(needs: Forecast) -> dict[str, Any]:
     """The estimates of `fedtrain plan` as JSON values, with bytes and resources as numbers."""
-    internal = {"largest", "moments", "initializes", "invited_share", "evaluations"}
+    internal = {"largest", "moments", "initializes", "invited", "invited_share", "evaluations"}
     fields = {f.name for f in dataclasses.fields(needs)} - internal - {"moved"}
     values = {name: _to_json_value(getattr(needs, name)) for name in sorted(fields)}
     moved = needs.moved

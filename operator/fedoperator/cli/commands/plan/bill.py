@@ -1,27 +1,29 @@
 """The lines of `fedtrain plan` about GPU hours, and its advice on GPUs that would mostly wait."""
 
-import argparse
 import math
-import re
 import textwrap
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
 
 from fedoperator.api.base import parse_duration
 from fedoperator.api.training import TrainingSpec
+from fedoperator.cli.commands.plan import balance, costs
 from fedoperator.cli.commands.plan.line import format_seconds
-from fedoperator.common.errors import UsageError
+from fedoperator.cli.commands.plan.work import Works
 from fedoperator.common.formatting import pluralize
-from fedoperator.forecast import gpu_bill, round_time, round_work
+from fedoperator.forecast import gpu_balance, gpu_bill, round_time, round_work
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.round_time import RoundTime
 from fedoperator.forecast.round_work import Work
+from fedoperator.verdicts.waiting import Waiting
 
 _INDENT = " " * 12
 _FAST_GPU = 10_000
 """Tokens a second, about those of an H100 with LoRA on 8B. It only decides on a warning."""
 _SHORT_ROUND_STARTS = 4
 """A round is short if its steps take less time than this many starts of its pods."""
+_LITTLE_WAITING = 0.1
+"""A smaller share of waiting is no reason to get more GPUs."""
 _USUAL_RECORD_TOKENS = 400
 _FEW_TOKENS, _ENOUGH_TOKENS = 1500, 3000
 """For each GPU in a step. With few, Python takes as long to issue a pass as an H100 to run it."""
@@ -29,47 +31,49 @@ _FEW_TOKENS, _ENOUGH_TOKENS = 1500, 3000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inputs:
-    """`training` is the seconds of a round's steps, and `base` the bytes of the base model."""
+    """What the bill is made from.
 
-    work: Work
+    Attributes:
+        training: the seconds of a round's steps at the slowest participant.
+        time_round: estimates a round of a spec from those seconds, if the model is known.
+        base: the bytes of the base model.
+    """
+
+    works: Works
     training: float | None
-    timing: RoundTime | None
+    time_round: Callable[[TrainingSpec, float], RoundTime | None]
+    memory: balance.Memory
     base: int | None
     disk: float
     lacks_line: bool
 
+    @property
+    def work(self) -> Work:
+        return self.works.slowest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Balanced:
+    """The training with the GPUs at each participant that come closest to finishing together."""
+
+    gpus: Mapping[str, int]
+    seconds: float
+    gpu_hours: float
+    waiting_share: float
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bill:
-    """`gpus` includes those at sites, and `cost` is None if a round's time is unknown."""
+    """`gpus` includes those at sites, and `cost` is None if a round's time is unknown.
+    `waiting` needs each participant's work, and `balanced` a better choice of GPUs."""
 
     gpus: int
     cost: gpu_bill.Cost | None
     advice: tuple[str, ...]
     assumed: tuple[str, ...] = ()
     not_counted: tuple[str, ...] = ()
-
-
-def parse_count(text: str) -> int:
-    """The number in an option like 400 or 50k."""
-    match = re.fullmatch(r"([1-9][0-9]{0,11})([kM]?)", text)
-    if match is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a count; use a value like 400 or 50k")
-    return int(match[1]) * {"": 1, "k": 10**3, "M": 10**6}[match[2]]
-
-
-def read_work(spec: TrainingSpec, options: argparse.Namespace) -> Work:
-    records, length = options.records, options.record_tokens
-    if spec.recipe is None and (records or length):
-        raise UsageError("--records and --record-tokens need spec.recipe; remove them for a script")
-    if spec.only_evaluates and (records or length):
-        raise UsageError("--records and --record-tokens are about training, but rounds is 0")
-    if spec.recipe and length and length > spec.recipe.max_length:
-        raise UsageError(
-            f"--record-tokens {length} exceeds spec.recipe.maxLength ({spec.recipe.max_length}); "
-            "give the mean length after truncation, and count each window of a text as a record"
-        )
-    return Work(records=records, record_tokens=length, speed=options.tokens_per_second)
+    waiting: Waiting | None = None
+    balanced: Balanced | None = None
 
 
 def plan_bill(spec: TrainingSpec, needs: Forecast, given: Inputs) -> Bill | None:
@@ -78,25 +82,80 @@ def plan_bill(spec: TrainingSpec, needs: Forecast, given: Inputs) -> Bill | None
     if spec.only_evaluates or not gpus:
         return None
     advice = tuple(_advise_on_batch(spec, given.work))
-    if given.timing is None:
+    works = given.works.each or dict.fromkeys(spec.by_name, given.work)
+    priced = _price(spec, needs, given, works) if given.training else None
+    if priced is None:
         return Bill(gpus=gpus, cost=None, advice=(*_advise_without_time(spec, given), *advice))
-    times = gpu_bill.Durations(
-        round=given.timing,
-        base=(given.base or 0) / given.disk,
-        evaluation=_time_evaluation(spec, given.work) or 0,
-    )
-    return Bill(
+    cost, waiting = priced
+    bill = Bill(
         gpus=gpus,
-        cost=gpu_bill.estimate_cost(spec, needs, times, given.disk),
+        cost=cost,
         advice=advice,
         assumed=tuple(_list_assumptions(spec, given)),
         not_counted=tuple(_list_omissions(spec, given)),
+        waiting=waiting if given.works.each else None,
     )
+    return _add_balance(spec, needs, given, bill) if waiting.gpu_seconds else bill
+
+
+def _time_steps(spec: TrainingSpec, works: Mapping[str, Work]) -> dict[str, float]:
+    return {name: costs.time_training(spec, work) or 0 for name, work in works.items()}
+
+
+def _price(
+    spec: TrainingSpec, needs: Forecast, given: Inputs, works: Mapping[str, Work]
+) -> tuple[gpu_bill.Cost, Waiting] | None:
+    """None if the model is unknown."""
+    steps = _time_steps(spec, works)
+    timing = given.time_round(spec, max(steps.values()))
+    if timing is None:
+        return None
+    waiting = gpu_bill.estimate_waiting(spec, needs, steps)
+    evaluators = [given.work] if spec.evaluator else list(works.values())
+    times = gpu_bill.Durations(
+        round=timing,
+        steps=steps,
+        all_steps=waiting.seconds,
+        base=(given.base or 0) / given.disk,
+        evaluation=max(_time_evaluation(spec, work) or 0 for work in evaluators),
+    )
+    return gpu_bill.estimate_cost(spec, needs, times, given.disk), waiting
+
+
+def _add_balance(spec: TrainingSpec, needs: Forecast, given: Inputs, bill: Bill) -> Bill:
+    """Price the training once more, with the GPUs that would finish together."""
+    assert spec.recipe is not None
+    old = bill.cost
+    assert old is not None
+    works, batch = dict(given.works.each), spec.recipe.batch_size
+    # More GPUs than a step can fill would need another batch size.
+    most = min(batch, batch * (given.work.record_tokens or spec.recipe.max_length) // _FEW_TOKENS)
+    if bill.waiting and (bill.waiting.share or 0) < _LITTLE_WAITING:
+        most = 0
+    counts, notes = balance.choose_gpus(spec, _time_steps(spec, works), given.memory, most)
+    bill = replace(bill, advice=(*notes, *bill.advice))
+    if not counts:
+        return bill
+    now = dict(zip(spec.by_name, _list_gpus(spec), strict=True))
+    for name, count in counts.items():
+        works[name] = replace(works[name], speed=(works[name].speed or 0) * count / now[name])
+    priced = _price(gpu_balance.resize(spec, counts), needs, given, works)
+    assert priced is not None
+    new, waiting = priced
+    balanced = Balanced(
+        gpus=now | counts,
+        seconds=sum(new.seconds.values()),
+        gpu_hours=new.gpu_hours,
+        waiting_share=waiting.share or 0,
+    )
+    saving = gpu_bill.Saving(f"use {balance.format_counts(counts)}", old.gpu_hours - new.gpu_hours)
+    best = gpu_bill.choose_saving([old.saving, saving], old.gpu_hours)
+    return replace(bill, cost=replace(old, saving=best), balanced=balanced)
 
 
 def format_bill(spec: TrainingSpec, bill: Bill) -> Iterator[str]:
     first = f"bill        {pluralize(bill.gpus, 'GPU')} at once"
-    notes = list(bill.advice)
+    notes = [*_describe_waiting(bill), *bill.advice]
     if cost := bill.cost:
         time = format_seconds(sum(cost.seconds.values()))
         yield f"{first} for {time}: {_format_hours(cost.gpu_hours)}, {cost.share:.1%} in steps"
@@ -113,6 +172,23 @@ def format_bill(spec: TrainingSpec, bill: Bill) -> Iterator[str]:
     for note in notes:
         yield from textwrap.wrap(
             _INDENT + note, 100, subsequent_indent=f"{_INDENT}  ", break_on_hyphens=False
+        )
+
+
+def _describe_waiting(bill: Bill) -> Iterator[str]:
+    if (waiting := bill.waiting) and waiting.share:
+        yield (
+            f"waiting for the slowest ({waiting.slowest}): "
+            f"{_format_hours(waiting.gpu_seconds / 3600)}, {waiting.share:.0%} of the GPU time "
+            "during steps"
+        )
+        if not waiting.keeps_gpus:
+            yield "PerRound pods release their GPUs, so waiting costs only if you keep renting them"
+    if better := bill.balanced:
+        yield (
+            f"{balance.format_counts(better.gpus)} would finish closer together, with the same "
+            f"batch size: {_format_hours(better.gpu_hours)} in {format_seconds(better.seconds)}, "
+            f"{better.waiting_share:.0%} waiting"
         )
 
 
@@ -145,10 +221,15 @@ def _has_restarts(spec: TrainingSpec) -> bool:
 
 
 def _guess_training(spec: TrainingSpec, given: Inputs) -> float | None:
-    tokens = round_work.count_trained_tokens(spec, given.work)
-    if given.training or tokens is None:
+    if given.training:
         return given.training
-    return tokens / (_FAST_GPU * max(1, min(_list_gpus(spec))))
+    longest = 0.0
+    for name, gpus in zip(spec.by_name, _list_gpus(spec), strict=True):
+        tokens = round_work.count_trained_tokens(spec, given.works.each.get(name, given.work))
+        if tokens is None:
+            return None
+        longest = max(longest, tokens / (_FAST_GPU * max(1, gpus)))
+    return longest
 
 
 def _time_evaluation(spec: TrainingSpec, work: Work) -> float | None:
@@ -179,14 +260,20 @@ def _advise_on_batch(spec: TrainingSpec, work: Work) -> Iterator[str]:
         enough = gpus * math.ceil(_ENOUGH_TOKENS / length)
         yield (
             f"with records of {length:,} tokens, a step gives each of {gpus} GPUs only {each:,} "
-            f"tokens; set recipe.batchSize: {enough} if enough steps remain, or use fewer GPUs"
+            f"tokens; use fewer GPUs, or set recipe.batchSize: {enough}, which changes every "
+            "participant's global batch and so the result"
         )
 
 
 def _list_assumptions(spec: TrainingSpec, given: Inputs) -> Iterator[str]:
     assert spec.recipe is not None, "only a recipe's rounds have a time"
     yield "all GPUs are rented throughout"
-    yield "all participants take equally long"
+    if not given.works.each:
+        yield "all participants take equally long"
+    elif spec.recipe.duration is None:
+        yield "speed is proportional to the number of GPUs"
+    if name := given.works.scaled_from:
+        yield f"--tokens-per-second is {name}'s, and all GPUs are alike"
     if given.work.speed:
         yield f"records of {given.work.record_tokens or spec.recipe.max_length:,} tokens"
     yield f"{round_time.POD_START_SECONDS:g} s to start a pod"

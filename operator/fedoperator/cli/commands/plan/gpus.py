@@ -16,6 +16,8 @@ from fedoperator.forecast.gpu_memory import Setup, estimate_peak
 from fedoperator.forecast.model_shape import ModelShape, UnknownModelError
 
 USUAL_CARDS = (24 * GIB, 40 * GIB, 48 * GIB, 80 * GIB)
+_T4_SIZES = range(14 * GIB, 16 * GIB + 1)
+"""A T4 is sold with 16 GB, and shows about 15 GiB."""
 _MOST_REMEDIES = 3
 _INDENT = " " * 12
 
@@ -115,6 +117,14 @@ def find_shortfalls(plans: Sequence[GpuPlan]) -> Iterator[str]:
         if len(plan.cards) == 1 and plan.cards[0].verdict == "too large":
             size, names = _format_card(plan.cards[0]), join_first(plan.participants, 3)
             yield f"GPU memory: the recipe is too large for {size} at {names}"
+
+
+def warn_of_float32(plans: Sequence[GpuPlan]) -> Iterator[str]:
+    if any(card.memory in _T4_SIZES for plan in plans for card in plan.cards):
+        yield (
+            "not checked: whether the GPUs have bfloat16; a T4 lacks it and computes in float32, "
+            "with more memory than estimated and at about an eighth of its rated float16 speed"
+        )
 
 
 def format_gpus(plans: Sequence[GpuPlan]) -> Iterator[str]:
