@@ -93,6 +93,26 @@ def test_a_full_card_falls_back_once_and_keeps_the_finished_answers(request, cap
         generator.generate(prompts, tokens=4096)
 
 
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_common_prefix_is_read_once_unless_memory_runs_out(is_full):
+    torch.manual_seed(0)
+    config = transformers.LlamaConfig(**SIZES, initializer_range=0.3)
+    model, widths = transformers.LlamaForCausalLM(config).eval(), []
+    prefix = torch.randint(3, 32, (100,)).tolist()
+    prompts = [prefix + [3 + n] * (1 + n % 3) for n in range(12)]
+    expected = generation.Generator(model, 3, stops_early=True).generate(prompts)
+
+    def note_width(_, given):
+        widths.append(given[0].shape[1])
+        if is_full and widths[-1] == 3:
+            raise torch.OutOfMemoryError
+
+    model.cuda().get_input_embeddings().register_forward_pre_hook(note_width)
+    options = {"stops_early": True, "may_fill_gpu": True, "may_share_prefix": True}
+    assert generation.Generator(model, 3, **options).generate(prompts) == expected
+    assert [width for width in widths if width >= 100] == ([100, 103] if is_full else [100])
+
+
 @for_release
 @pytest.mark.parametrize(("name", "prompts"), [("llama-80gb", 50), ("qlora-8b", 4)])
 def test_8b_answers_long_prompts_in_few_batches_that_all_fit(name, prompts):

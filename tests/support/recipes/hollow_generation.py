@@ -40,8 +40,9 @@ def generate(folder, row, count):
     model.register_forward_pre_hook(note_batch, with_kwargs=True)
     model.register_forward_hook(stop_answers, with_kwargs=True)
     torch.cuda.reset_peak_memory_stats()
-    # Every other prompt is a token shorter, so that attention needs a mask.
-    recipe.scorer._generate(runner, [Prompt((5,) * (1800 - n % 2), ()) for n in range(count)])
+    # Every other prompt is a token shorter, so that attention needs a mask. None share a prefix.
+    prompts = [Prompt((5 + n,) * (1800 - n % 2), ()) for n in range(count)]
+    recipe.scorer._generate(runner, prompts)
     return {"batches": batches, "GiB": round(torch.cuda.max_memory_allocated() / 2**30, 1)}
 
 

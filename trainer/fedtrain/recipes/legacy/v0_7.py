@@ -1,6 +1,6 @@
-"""The parts in which version 0.7.0 differs from today's recipes."""
+"""Version 0.7.0 read each prompt whole and made larger passes on GPUs, which rounds differently."""
 
 from typing import Any
 
-COMMON_PARTS: dict[str, Any] = {}
-PARTS: dict[str, dict[str, Any]] = {}
+COMMON_PARTS: dict[str, Any] = {"cuts_gpu_passes": False, "least_margin": 0}
+PARTS: dict[str, dict[str, Any]] = {"SFT": {"caches_prompts": False}}

@@ -18,14 +18,18 @@ from transformers.modeling_outputs import BaseModelOutput
 
 from fedtrain import compat
 from fedtrain.log import log
+from fedtrain.recipes.sft.prompt_cache import (
+    Ids,
+    Inputs,
+    PromptCache,
+    find_cache_obstacle,
+    find_common_prefix,
+)
 from fedtrain.recipes.sft.stop_tokens import list_stops
 from fedtrain.recipes.training.batch_progress import count_batch
 from fedtrain.recipes.training.batches import find_best_cut
 from fedtrain.recipes.training.loading import limit_length
 from fedtrain.recipes.training.memory import count_free_bytes
-
-Ids = Sequence[int]
-Inputs = dict[str, Any]
 
 _PADDING_PER_PASS = {"cpu": 32, "cuda": 1024}
 """The tokens of padding that take as long as one more pass of decoding; for a GPU, an estimate."""
@@ -42,6 +46,7 @@ class Generator:
         first_token: A token with which a decoder begins each answer, and which it may not repeat.
             Untuned, BART would write nothing else.
         may_fill_gpu: Whether a GPU's free memory may decide the size of a batch.
+        may_share_prefix: Whether the prompts' common prefix may be read only once.
     """
 
     def __init__(
@@ -52,6 +57,7 @@ class Generator:
         stops_early: bool,
         first_token: int | None = None,
         may_fill_gpu: bool = False,
+        may_share_prefix: bool = False,
     ) -> None:
         self._model, self._limit, self._stops_early = model, max_new_tokens, stops_early
         self._given = [] if first_token is None else [first_token]
@@ -60,6 +66,9 @@ class Generator:
         base = model.get_base_model() if hasattr(model, "get_base_model") else model
         self._arguments = list(inspect.signature(base.forward).parameters)
         self._fills_gpu = may_fill_gpu and _can_fill_gpu(model)
+        is_decoder_with_positions = "position_ids" in self._arguments and not self._has_encoder
+        self._may_share = may_share_prefix and is_decoder_with_positions and not _is_sharded(model)
+        self._is_sharing_checked = False
 
     @torch.no_grad()
     def generate(
@@ -88,10 +97,29 @@ class Generator:
     ) -> None:
         """Answer the prompts whose positions are not yet in `answers`."""
         waiting = {at: prompt for at, prompt in enumerate(prompts) if at not in answers}
+        prefix = self._read_prefix(list(waiting.values()))
         batches = self._plan_batches(waiting, min(tokens, self._count_cacheable()), size)
         while self._is_any_rank_busy(batch := next(batches, [])):
-            answers.update(zip(batch, self._decode([prompts[at] for at in batch]), strict=True))
+            decoded = self._decode([prompts[at] for at in batch], prefix)
+            answers.update(zip(batch, decoded, strict=True))
             count_batch(len(batch))
+
+    def _read_prefix(self, prompts: Sequence[Ids]) -> PromptCache | None:
+        """Read the prompts' common prefix, if the model allows that and it is worth a pass."""
+        device = self._model.device.type
+        # The cache takes memory, so a GPU uses it only while it can recover from running out.
+        if not self._may_share or not (device == "cpu" or self._fills_gpu):
+            return None
+        prefix = find_common_prefix(prompts)
+        if len(prefix) * (len(prompts) - 1) <= _PADDING_PER_PASS[device]:
+            return None
+        if not self._is_sharing_checked:
+            if obstacle := find_cache_obstacle(self._model, prompts[0], self.begin, self._run_pass):
+                log(f"generating reads the common prefix for each prompt, because {obstacle}")
+                self._may_share = False
+                return None
+            self._is_sharing_checked = True
+        return PromptCache(self._run_pass(self.begin([prefix]))["cache"])
 
     def _plan_batches(
         self, prompts: Mapping[int, Ids], tokens: float, size: int | None
@@ -137,13 +165,14 @@ class Generator:
         torch.distributed.all_reduce(count)
         return bool(count)
 
-    def _decode(self, prompts: Sequence[Ids]) -> list[list[int]]:
+    def _decode(self, prompts: Sequence[Ids], prefix: PromptCache | None) -> list[list[int]]:
         answers: list[list[int]] = [[] for _ in prompts]
         rows, inputs = list(range(len(prompts))), self.begin(prompts or [[0]])
-        room = self._find_room(inputs["input_ids"].shape[1])
-        options = {"logits_to_keep": 1} if "logits_to_keep" in self._arguments else {}
+        room = self._find_room(inputs["input_ids"].shape[1])  # the prefix takes up context too
+        if prefix is not None:
+            inputs = prefix.shorten(inputs)
         while True:
-            output = self._model(**inputs, **options, use_cache=True)
+            output = self._run_pass(inputs)
             logits = output.logits[: len(rows), -1]
             logits[:, self._given] = -math.inf
             chosen, kept = logits.argmax(dim=-1), []
@@ -156,6 +185,10 @@ class Generator:
             if not self._is_any_rank_busy(rows):
                 return [list(takewhile(lambda id_: id_ not in self._stops, a)) for a in answers]
             inputs = self._advance(inputs, output, chosen, kept) if rows else self._idle(output)
+
+    def _run_pass(self, inputs: Inputs) -> Any:
+        options = {"logits_to_keep": 1} if "logits_to_keep" in self._arguments else {}
+        return self._model(**inputs, **options, use_cache=True)
 
     def begin(self, prompts: Sequence[Ids]) -> Inputs:
         """The inputs of a batch's first pass."""

@@ -67,12 +67,19 @@ def find_sharing_obstacle(model: Any, length: int, *, training: bool) -> str | N
         return "the model is on a GPU"
     if config.model_type not in MODEL_TYPES:
         return f"a {config.model_type} model is not known to allow it"
+    return find_attention_obstacle(model, length, training=training)
+
+
+def find_attention_obstacle(model: Any, length: float, *, training: bool) -> str | None:
+    """The obstacles that depend neither on the device nor on the model's family."""
+    config = model.config.get_text_config()
     looks_ahead = getattr(config, "use_bidirectional_attention", False)
     if compat.ATTENTION.get(config) != "sdpa" or hasattr(config, "is_causal") or looks_ahead:
         return "the model does not use its usual attention"
     if length > _get_window(config):
         return "the sliding window is shorter than recipe.maxLength"
-    if getattr(config, "quantization_config", None) and not getattr(model, "is_loaded_in_4bit", 0):
+    is_quantized = getattr(model.config, "quantization_config", None)
+    if is_quantized and not getattr(model, "is_loaded_in_4bit", 0):
         return "the model's quantization may depend on the batch"
     return next(filter(None, (_inspect_layer(one, training) for one in model.modules())), None)
 

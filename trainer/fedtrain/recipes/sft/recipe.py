@@ -40,6 +40,7 @@ class SFT(Recipe[SFTSettings]):
     scorer_class = AnswerScorer
     create_check = check.create_check
     quantizes_towers: ClassVar[bool] = False
+    caches_prompts: ClassVar[bool] = True
 
     objective: NextTokenObjective
     has_encoder: bool

@@ -39,6 +39,7 @@ _CPU_TOKENS = 4096
 
 class ScoredModel(LanguageModel, Protocol):
     saves_gpu_time: ClassVar[bool]
+    caches_prompts: ClassVar[bool]
     objective: NextTokenObjective
 
 
@@ -189,15 +190,16 @@ class AnswerScorer(Scorer):
     def _generator(self) -> Generator:
         assert self._limit is not None, "only then is anything generated"
         recipe = self.recipe
-        # With a budget, running out of memory on one record must not change the batches of others.
-        # Images take memory that their tokens do not show.
-        keeps_limit = recipe.context.is_private or recipe.settings.images
+        # With a budget, one record must change neither the batches nor the prefix of others.
+        # Images take memory, and differ, in ways that their tokens do not show.
+        is_restricted = recipe.context.is_private or recipe.settings.images
         return Generator(
             recipe.model,
             self._limit,
             stops_early=not recipe.context.is_private,
             first_token=self.find_first_token(),
-            may_fill_gpu=recipe.saves_gpu_time and not keeps_limit,
+            may_fill_gpu=recipe.saves_gpu_time and not is_restricted,
+            may_share_prefix=recipe.caches_prompts and not is_restricted,
         )
 
     @functools.cached_property

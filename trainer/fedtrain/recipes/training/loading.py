@@ -88,6 +88,14 @@ def get_compute_dtype(model: Any) -> torch.dtype:
     return torch.get_autocast_dtype(device) if torch.is_autocast_enabled(device) else model.dtype
 
 
+def get_logit_tolerance(model: Any) -> float:
+    """The relative distance within which two ways to compute `model`'s logits count as equal.
+
+    Products of other shapes round differently, and the layers magnify that.
+    """
+    return max(1e-3, 16 * torch.finfo(get_compute_dtype(model)).eps)
+
+
 def limit_length(model: Any, max_length: int) -> int:
     """`max_length`, or the length of the model's context if that is shorter."""
     context = getattr(model.config.get_text_config(), "max_position_embeddings", None)

@@ -14,7 +14,10 @@ import torch
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, Record, pad_records, widen_batch
-from fedtrain.recipes.training.loading import count_vocabulary, get_compute_dtype
+from fedtrain.recipes.training.loading import (
+    count_vocabulary,
+    get_logit_tolerance,
+)
 
 _FIRST, _SECOND = [1, 2, 3, 4], [5, 3, 1]
 _SENTENCE, _SENTENCE_TOKENS = "The patient has a cough and a mild fever.", 12
@@ -116,9 +119,7 @@ def find_packing_obstacle(model: Any, tokenizer: Any = None) -> str | None:
         return obstacle
     if row.has_leak:
         return "a record would see the records before it"
-    # Products of other shapes round differently, and the layers magnify that.
-    tolerance = max(1e-3, 16 * torch.finfo(get_compute_dtype(model)).eps)
-    if not row.logits.dist(alone) <= tolerance * alone.norm():
+    if not row.logits.dist(alone) <= get_logit_tolerance(model) * alone.norm():
         return "a record would give other logits than alone"
     return None
 

@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from fedtrain.recipes.data.images import Image
-from fedtrain.recipes.sft.generation import Generator, Ids, Inputs
+from fedtrain.recipes.sft.generation import Generator
 from fedtrain.recipes.sft.images.encoder import abridge
 from fedtrain.recipes.sft.images.processor import Processor
+from fedtrain.recipes.sft.prompt_cache import Ids, Inputs
 from fedtrain.recipes.sft.questions import Prompt
 from fedtrain.recipes.sft.scorer import AnswerScorer, ScoredModel
 
