@@ -6,16 +6,19 @@ import json
 import random
 import re
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
 import transformers
 
+from fedtrain.common import limits
 from fedtrain.contract import BASE_ENV, DATA_ENV
 from fedtrain.errors import ContractError
 from fedtrain.participant.round import Round
 from fedtrain.privacy import budget
+from fedtrain.recipes import legacy
 from fedtrain.recipes.sft import pieces
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.sft.recipe import SFT
@@ -432,6 +435,81 @@ def test_the_advice_for_a_full_card_names_only_settings_that_are_allowed(
     with pytest.raises(ContractError) as raised:
         site.run(replace(site.task(**OPTIONS), **extra))
     assert set(re.findall("fsdp|freezeBase|quantization", str(raised.value))) == advised
+
+
+def a_recipe(folder, *, begun=False):
+    a_model().save_pretrained(folder)
+    a_tokenizer().save_pretrained(folder)
+    return build_recipe(legacy.restore_behavior(SFT, 5) if begun else SFT, folder)
+
+
+def test_a_rank_selects_its_gpu_before_it_loads_the_model(site):
+    if torch.cuda.device_count() < 2:
+        pytest.skip("needs two GPUs")
+
+    def report_device(*_, **__):  # where Transformers would put the weights of quantized files
+        raise LookupError(torch.cuda.current_device())
+
+    site.patch.setenv("LOCAL_RANK", "1")
+    site.patch.setattr(SFT, "load_model", report_device)
+    with torch.cuda.device(0), pytest.raises(LookupError, match=r"^1$"):
+        site.begin("--lora")
+
+
+@pytest.mark.parametrize("case", ["large", "small", "sharded", "private", "begun"])
+def test_only_a_large_model_ends_a_pass_early_to_save_padding(tmp_path, case):
+    recipe = a_recipe(tmp_path, begun=case == "begun")
+    recipe.model.config.hidden_size = 768 if case == "small" else 4096
+    recipe.optimizes_steps = case != "private"
+    batches = MicroBatches(recipe, torch.device("cuda", 0), None, is_sharded=case == "sharded")
+
+    def split(*lengths):
+        parts = batches.split(pad_records(map(recipe.objective.make_up, lengths)), training=True)
+        return [tuple(part["input_ids"].shape) for part in parts]
+
+    assert split(1000, 100, 90, 80) == ([(1, 1024), (3, 128)] if case == "large" else [(4, 1024)])
+    assert split(256, *[130] * 15) == [(16, 256)]  # a second pass would be just as wide
+
+
+@pytest.mark.parametrize(
+    ("need", "free", "begun", "fits"),
+    [
+        (1000, 1300, False, False),
+        (1000, 1300, True, True),
+        (1000, 1800, False, True),
+        (100, 130, False, True),
+        (8000, 9000, False, False),
+    ],
+)
+def test_the_margin_has_room_for_pieces_of_the_loss(tmp_path, monkeypatch, need, free, begun, fits):
+    monkeypatch.setattr("fedtrain.recipes.training.memory.count_free_bytes", lambda _: free * MIB)
+    monkeypatch.setattr(MemoryProbe, "_measure", lambda *_: need * MIB)
+    probe = ModelRunner(a_recipe(tmp_path, begun=begun))._create_probe(training=False)
+    assert probe.fits_amply((1, 128)) == fits
+
+
+def test_the_margin_does_not_make_passes_smaller_than_a_record_needs(tmp_path, monkeypatch):
+    needs = {128: 192, 256: 385, 512: 774, 1024: 821, 1664: 860, 2048: 877}  # as for Llama 8B
+    monkeypatch.setattr("fedtrain.recipes.training.memory.count_free_bytes", lambda _: 1300 * MIB)
+    monkeypatch.setattr(MemoryProbe, "_measure", lambda _, shape: needs[shape[1]] * MIB)
+    runner = ModelRunner(a_recipe(tmp_path))
+    batches, probe = runner.micro_batches, runner._create_probe(training=True)
+    batches.fit_training(probe, 2048, rows=8, pack=True, find_longest=lambda: 1600)
+    assert (batches.tokens, batches.is_tight) == (1024, True)
+
+
+@pytest.mark.parametrize("is_integrated", [False, True])
+def test_an_integrated_gpu_may_use_the_page_cache(tmp_path, monkeypatch, is_integrated):
+    device = torch.device("cuda", 0)
+    (file := tmp_path / "meminfo").write_text("MemFree:  1024 kB\nMemAvailable:  921600 kB\n")
+    monkeypatch.setattr(limits, "_MEMORY_INFO", file)
+    torch.cuda.init()
+    monkeypatch.setattr(torch.cuda, "mem_get_info", lambda _: (MIB, 128_000 * MIB))
+    card = SimpleNamespace(is_integrated=is_integrated)
+    monkeypatch.setattr(torch.cuda, "get_device_properties", lambda _: card)
+    free = count_free_bytes(device)
+    cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+    assert free - cached == (900 if is_integrated else 1) * MIB
 
 
 def run_out_of_memory(*_):

@@ -15,7 +15,7 @@ from fedtrain.contract import passes
 
 _NF4_BYTES = 1 / 2 + 1 / 64
 """Four bits for a weight, and a byte for the scale of 64 weights."""
-_LOGITS_PER_PIECE = 1 << 26
+_LOGITS_PER_PIECE = passes.PIECE_BYTES // 4
 _FEATURE_TOKENS = 16384
 _WIDTH_MULTIPLE = 128
 """These three are the recipes' own, which the operator cannot import; a test compares them."""

@@ -5,6 +5,7 @@ import resource
 from pathlib import Path
 
 _MACOS_OPEN_FILES = 10240  # OPEN_MAX in <sys/syslimits.h>
+_MEMORY_INFO = "/proc/meminfo"
 _MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
@@ -31,6 +32,16 @@ def read_memory_limit() -> int:
         if os.access(path, os.R_OK) and (limit := Path(path).read_text().strip()).isdigit():
             sizes.append(int(limit))
     return min(sizes)
+
+
+def read_available_memory() -> int | None:
+    """The machine's free memory and the caches that Linux would give up, if it says so."""
+    if not os.access(_MEMORY_INFO, os.R_OK):
+        return None
+    for line in Path(_MEMORY_INFO).read_text().splitlines():
+        if line.startswith("MemAvailable:"):
+            return int(line.split()[1]) * 1024
+    return None
 
 
 def raise_file_limit() -> None:

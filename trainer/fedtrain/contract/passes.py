@@ -13,6 +13,10 @@ GPU_TOKENS = 4096
 """Enough tokens to keep a GPU busy, so that a larger micro-batch would only take memory."""
 FRAGMENTATION = 1.25
 """A pass is given this multiple of what it allocates, because real ones vary in shape."""
+PIECE_BYTES = 256 << 20
+"""The logits of one piece of the loss: 441 tokens of Qwen3. Far fewer would leave a GPU idle."""
+LEAST_MARGIN = 3 * PIECE_BYTES
+"""A piece needs several blocks of its size, and a small tensor can keep each from being reused."""
 MAX_VECTOR_VALUES = 1 << 27
 """The most trained weights whose gradient a private step copies into one vector, of 512 MiB."""
 
@@ -42,6 +46,11 @@ def list_keeping_shapes(shapes: Sequence[Shape], longest: int) -> list[Shape]:
     return sorted(enough, key=math.prod, reverse=True)
 
 
-def is_ample(need: float, free: float) -> bool:
-    """Whether a pass that allocates `need` bytes fits with a margin."""
+def is_ample(need: float, free: float, least_margin: int = LEAST_MARGIN) -> bool:
+    """Whether a pass that allocates `need` bytes fits with a margin.
+
+    That is at least `least_margin` bytes, unless the whole pass is smaller than a piece.
+    """
+    if need >= PIECE_BYTES and need + least_margin > free:
+        return False
     return need * FRAGMENTATION <= free

@@ -12,13 +12,13 @@ import torch
 from torch import Tensor
 from torch.utils.checkpoint import checkpoint
 
+from fedtrain.contract.passes import PIECE_BYTES
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.sft.logits import Criterion, find_targets, select_inputs
 from fedtrain.recipes.training.batches import Batch
 
-_LOGITS_PER_PIECE = 1 << 26
-"""256 MiB in float32, or 441 tokens of Qwen3. Much smaller products would leave a GPU idle."""
+_LOGITS_PER_PIECE = PIECE_BYTES // torch.float32.itemsize
 
 _TINY, _HUGE = 2.0**-20, 2.0**40
 """Logits so small that capping leaves them as they are, and so large that it gives the cap."""

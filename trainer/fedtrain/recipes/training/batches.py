@@ -139,14 +139,14 @@ def split_batch(
     """
     lengths = _measure_groups(batch["attention_mask"].sum(dim=1).tolist(), together)
     answers = _measure_groups(answers, together)
+    rounded = lengths if widths is None else [widths(length) for length in lengths]
     parts, start = [], 0
     while start < len(lengths):
-        width = lengths[start]
-        padded = width if widths is None else widths(width)
+        width, padded = lengths[start], rounded[start]
         count = size or max(1, tokens // padded)
         if size is None and answers:
             count = _count_fitting(answers[start : start + count], tokens)
-        cut = find_best_cut(lengths[start : start + count])
+        cut = find_best_cut(rounded[start : start + count])
         if size is None and cut.saved_tokens > waste:
             count = cut.position
         part = _take_rows(batch, slice(start * together, (start + count) * together), width)

@@ -10,6 +10,7 @@ from typing import Any
 import torch
 from torch.distributed.tensor import DTensor
 
+from fedtrain.common.limits import read_available_memory
 from fedtrain.contract.passes import FRAGMENTATION, Shape, is_ample
 from fedtrain.errors import ContractError
 from fedtrain.recipes.training.activations import disable_checkpointing, enable_checkpointing
@@ -26,6 +27,7 @@ class MemoryProbe:
         run_pass: Makes a pass of a shape, which has collectives only if `is_sharded`.
         training: Whether the passes compute gradients.
         reserved: The bytes that a step will need besides the pass, and that are not yet allocated.
+        has_least_margin: Whether the recipe's `least_margin` applies besides the proportional one.
     """
 
     recipe: Recipe[Any]
@@ -34,6 +36,7 @@ class MemoryProbe:
     is_sharded: bool
     training: bool
     reserved: int = 0
+    has_least_margin: bool = True
 
     def find_largest(self, shapes: Sequence[Shape]) -> Shape | None:
         """The largest of `list_shapes` that fits with room to spare, if any does."""
@@ -85,9 +88,9 @@ class MemoryProbe:
     def _is_ample(self, need: float) -> bool:
         # From its second pass on, a step holds the gradients from the start.
         gradients = count_trained_bytes(self.recipe.model) if self.training else 0
-        return self._agree(
-            is_ample(need, count_free_bytes(self.device) - gradients - self.reserved)
-        )
+        free = count_free_bytes(self.device) - gradients - self.reserved
+        least_margin = self.recipe.least_margin if self.has_least_margin else 0
+        return self._agree(is_ample(need, free, least_margin))
 
     def _measure(self, shape: Shape) -> float:
         """The bytes that a pass allocates at its peak, or infinity if the GPU has too few."""
@@ -202,6 +205,9 @@ def count_free_bytes(device: torch.device) -> float:
     """The bytes that this process can still allocate."""
     torch.cuda.empty_cache()
     free, total = torch.cuda.mem_get_info(device)
+    if torch.version.cuda and torch.cuda.get_device_properties(device).is_integrated:
+        # A DGX Spark or a Jetson uses the host's memory, and CUDA counts the page cache as used.
+        free = max(free, read_available_memory() or 0)
     allowed = total * torch.cuda.get_per_process_memory_fraction(device)
     usable = min(allowed, free + torch.cuda.memory_reserved(device))
     return usable - torch.cuda.memory_allocated(device)

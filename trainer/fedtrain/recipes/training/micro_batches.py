@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import torch
@@ -22,8 +23,10 @@ from fedtrain.recipes.training.recipe import Recipe
 
 _TOKENS = {"cpu": 1024, "cuda": GPU_TOKENS}
 """Enough tokens to keep the device busy, so that a larger micro-batch would only take memory."""
-_PADDING_PER_PASS = {"cpu": 128, "cuda": math.inf}
-"""The tokens of padding that take as long as one more pass; on a GPU, this was not measured."""
+_PADDING_PER_PASS = {"cpu": 128, "cuda": 512}
+"""The tokens of padding that take as long as one more pass. For a GPU, this is an estimate for
+models with at least `_LARGE_HIDDEN_SIZE` units, such as Llama 8B."""
+_LARGE_HIDDEN_SIZE = 4096
 _SHORT_WIDTHS = (16, 32, 64)
 _WIDTH_MULTIPLE = 128
 """A GPU gets only a few widths, so that its allocator can reuse blocks. Where attention still uses
@@ -33,17 +36,40 @@ cuDNN, that also builds and keeps a graph for each shape."""
 class MicroBatches:
     """Micro-batches of `size` records or, if that is None, of at most `tokens` tokens.
 
-    A row that is longer than `tokens` gets a pass of its own.
+    A row that is longer than `tokens` gets a pass of its own. `is_tight` says that the GPU has room
+    for the longest one, but perhaps for no margin.
     """
 
-    def __init__(self, recipe: Recipe[Any], device: torch.device, size: int | None) -> None:
+    def __init__(
+        self,
+        recipe: Recipe[Any],
+        device: torch.device,
+        size: int | None,
+        *,
+        is_sharded: bool = False,
+    ) -> None:
         self._recipe, self._objective, self._device = recipe, recipe.objective, device
         self.size, self.tokens = size, _TOKENS[device.type]
         # A head on stored features reads no tokens, and takes hardly any memory.
         self.needs_fitting = device.type == "cuda" and "features" not in self._objective.make_up(2)
-        self.is_measured = False
+        self.is_measured = self.is_tight = False
         self._tried_rows: int | None = None
         self._rounds_widths = self.needs_fitting and not _has_long_rope(recipe.model)
+        self._waste = self._estimate_pass_cost(is_sharded)
+
+    def _estimate_pass_cost(self, is_sharded: bool) -> float:
+        """How many tokens of padding a further pass must save; infinite if none is worth it."""
+        recipe, tokens = self._recipe, _PADDING_PER_PASS[self._device.type]
+        if self._device.type == "cpu":
+            return tokens
+        may_cut = recipe.cuts_gpu_passes and recipe.optimizes_steps and self.needs_fitting
+        if not may_cut or is_sharded:  # each pass of a sharded model gathers all its weights
+            return math.inf
+        units: int | None = getattr(recipe.model.config.get_text_config(), "hidden_size", None)
+        if not units:
+            return math.inf
+        # Launching a layer's kernels takes a fixed time, but a token's work grows with units².
+        return tokens * max(1.0, _LARGE_HIDDEN_SIZE / units) ** 2
 
     def split(self, batch: Batch, *, pack: bool = False, training: bool = False) -> list[Batch]:
         if pack:
@@ -57,7 +83,7 @@ class MicroBatches:
             batch,
             size=size,
             tokens=self.tokens,
-            waste=_PADDING_PER_PASS[self._device.type],
+            waste=self._waste,
             widths=self.round_width,
             answers=self._measure_answers(batch),
             together=self._objective.rows_together,
@@ -146,9 +172,11 @@ class MicroBatches:
         if width <= self.tokens:
             return
         probe.require((1, width))
-        if probe.is_sharded and self._recipe.optimizes_steps:
-            # The search stops early if gathered weights take most of a pass. Now that this one has
-            # run, any smaller one is safe to try.
+        self.is_tight = not probe.is_sharded
+        if (probe.is_sharded or self._recipe.least_margin) and self._recipe.optimizes_steps:
+            # The search ends too low if gathered weights or pieces of the loss take most of a pass.
+            # This one has run and will run again, so any smaller one is safe to try.
+            probe = replace(probe, has_least_margin=False)
             for shape in reversed(self._list_shapes(max_length, pack)):
                 if self.tokens < math.prod(shape) <= width and probe.fits_amply(shape):
                     self.tokens = math.prod(shape)

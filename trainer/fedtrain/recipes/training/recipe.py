@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, ClassVar, Generic, TypeVar
 
+from fedtrain.contract.passes import LEAST_MARGIN
 from fedtrain.recipes.data import Encoder, TokenDataset
 from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.settings import Settings
@@ -35,6 +36,8 @@ class Recipe(ABC, Generic[S]):
             changes the rounding, so a training with a budget does not.
         saves_gpu_time: Whether the training began with 0.7.0 or later, whose steps, probes and
             generation round differently on a GPU. Unlike `optimizes_steps`, it holds with a budget.
+        cuts_gpu_passes: Whether a padded pass on a GPU may end early to save padding.
+        least_margin: As in `is_ample`.
         skips_unreadable: As in `DataOptions`, for a training that began before 0.7.0.
         lowest_reading: The lowest `READING` that gives these settings and this model the same
             tokens and base weights. The initial model states it, and an older trainer refuses.
@@ -47,6 +50,8 @@ class Recipe(ABC, Generic[S]):
     order: ClassVar[Order] = Order()
     may_optimize_steps: ClassVar[bool] = True
     saves_gpu_time: ClassVar[bool] = True
+    cuts_gpu_passes: ClassVar[bool] = True
+    least_margin: ClassVar[int] = LEAST_MARGIN
     skips_unreadable: ClassVar[bool] = False
 
     model: Any

@@ -57,7 +57,7 @@ class ModelRunner:
         fsdp: bool = False,
     ) -> None:
         self.recipe, self.packing, self._bf16 = recipe, packing, bf16
-        self.device = _select_device()
+        self.device = select_device()
         self._attention: RecordAttention | None = None
         if recipe.optimizes_steps:
             # cuDNN builds a graph for each shape, and decoding has a new one for most tokens.
@@ -76,7 +76,9 @@ class ModelRunner:
                 check_packing(recipe.model)
         if hasattr(recipe.model, "config"):
             recipe.model.config.use_cache = False  # keys and values would only take memory
-        self.micro_batches = MicroBatches(recipe, self.device, micro_batch_size)
+        self.micro_batches = MicroBatches(
+            recipe, self.device, micro_batch_size, is_sharded=self.is_sharded
+        )
 
     def autocast(self) -> torch.autocast:
         dtype = torch.bfloat16 if self._bf16 else None
@@ -105,6 +107,9 @@ class ModelRunner:
 
     def sum_losses(self, model: Any, batch: Batch) -> Tensor:
         """The loss of all targets in `batch`. `model` is the recipe's, perhaps in DDP."""
+        if self.micro_batches.is_tight:
+            # Begin as the probe did, or activations would split the blocks that the loss needs.
+            torch.cuda.empty_cache()
         masks: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         if self._attention is not None:
             masks = self._attention.replace_masks()
@@ -276,7 +281,7 @@ class ModelRunner:
         )
 
 
-def _select_device() -> torch.device:
+def select_device() -> torch.device:
     """This rank's GPU, which becomes CUDA's current one, or else the CPU."""
     if not torch.cuda.is_available():
         return torch.device("cpu")

@@ -29,7 +29,7 @@ from fedtrain.recipes.training.model_files import prepare_files
 from fedtrain.recipes.training.own_records import OwnRecords
 from fedtrain.recipes.training.private import check_private_settings
 from fedtrain.recipes.training.recipe import Recipe
-from fedtrain.recipes.training.runner import ModelRunner
+from fedtrain.recipes.training.runner import ModelRunner, select_device
 from fedtrain.recipes.training.tasks import OrdinaryTasks, PrivateTasks
 from fedtrain.supervisor import outcome
 
@@ -86,6 +86,7 @@ def train(
     bf16 = has_fast_bf16()
     devices.log_devices("bfloat16" if bf16 else "float32")
     rank = fedtrain.adapter_rank(8) if settings.lora else None
+    select_device()  # Transformers loads quantized files straight onto the current GPU.
     recipe = kind(fedtrain.base_model(), settings, context, rank=rank, bf16=bf16)
     compat.warn_of_old_versions()
     if context.has_budget:
