@@ -7,6 +7,7 @@ import torch
 import transformers
 
 from fedtrain.recipes import legacy
+from fedtrain.recipes.sft import generation
 from fedtrain.recipes.sft.generation import Generator
 from fedtrain.recipes.sft.prompt_cache import PromptCache
 from fedtrain.recipes.sft.questions import Prompt
@@ -55,12 +56,22 @@ def a_generator(model, *, shares=True):
         *((kind, {}, False) for kind in ("bloom", "mamba", "openai-gpt")),
     ],
 )
-def test_the_answers_are_those_of_whole_prompts(kind, options, shares):
+def test_the_answers_are_those_of_whole_prompts(monkeypatch, kind, options, shares):
+    monkeypatch.setitem(generation._PADDING_PER_PASS, "cpu", 10)  # so that first passes are cut
     model = build_model(kind, **options)
     expected = a_generator(model, shares=False).generate(PROMPTS, size=7)
     rows = watch_rows(model)
     assert a_generator(model).generate(PROMPTS, size=7) == expected
     assert (rows.count(PREFIX), PROMPTS[-1] in rows) == (int(shares), not shares)
+
+
+def test_short_prompts_are_read_apart_but_answered_together():
+    model, prompts = build_model(), [*PROMPTS[:4], PROMPTS[-1]]
+    prompts += [[*PREFIX, 20 + n] for n in range(3)]
+    expected = a_generator(model, shares=False).generate(prompts)
+    rows = watch_rows(model)
+    assert a_generator(model).generate(prompts) == expected
+    assert [len(row) for row in rows].count(len(PROMPTS[-1]) - len(PREFIX)) < len(prompts)
 
 
 def test_the_prefix_counts_toward_the_context():

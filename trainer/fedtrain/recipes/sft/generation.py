@@ -169,10 +169,12 @@ class Generator:
         answers: list[list[int]] = [[] for _ in prompts]
         rows, inputs = list(range(len(prompts))), self.begin(prompts or [[0]])
         room = self._find_room(inputs["input_ids"].shape[1])  # the prefix takes up context too
-        if prefix is not None:
-            inputs = prefix.shorten(inputs)
-        while True:
+        if prefix is None:
             output = self._run_pass(inputs)
+        else:
+            waste = _PADDING_PER_PASS[self._model.device.type]
+            output = prefix.read_rest(inputs, self._run_pass, waste)
+        while True:
             logits = output.logits[: len(rows), -1]
             logits[:, self._given] = -math.inf
             chosen, kept = logits.argmax(dim=-1), []
@@ -185,6 +187,7 @@ class Generator:
             if not self._is_any_rank_busy(rows):
                 return [list(takewhile(lambda id_: id_ not in self._stops, a)) for a in answers]
             inputs = self._advance(inputs, output, chosen, kept) if rows else self._idle(output)
+            output = self._run_pass(inputs)
 
     def _run_pass(self, inputs: Inputs) -> Any:
         options = {"logits_to_keep": 1} if "logits_to_keep" in self._arguments else {}

@@ -14,6 +14,7 @@ import torch
 from transformers.cache_utils import DynamicCache, DynamicLayer
 
 from fedtrain.recipes.sft.prefix import find_attention_obstacle
+from fedtrain.recipes.training.batches import find_best_cut
 from fedtrain.recipes.training.loading import get_logit_tolerance
 
 Ids = Sequence[int]
@@ -27,16 +28,35 @@ class PromptCache:
         self._length = cache.get_seq_length()
         self._states = [(layer.keys[0], layer.values[0]) for layer in cache.layers]
 
-    def shorten(self, inputs: Inputs) -> Inputs:
-        """The inputs of a first pass, with a cache in place of as many columns as the prefix has.
+    def read_rest(self, inputs: Inputs, run: Callable[[Inputs], Any], waste: float) -> Any:
+        """The last logits and the cache of a first pass, whose longest prompt comes first.
 
-        A padded row has room for less of the prefix there, so the pass computes the rest of it.
+        The shorter prompts get a pass of their own, if that saves more than `waste` tokens.
         """
-        positions, cache = inputs["position_ids"][:, : self._length], DynamicCache()
+        cut = find_best_cut(inputs["attention_mask"].sum(dim=1).tolist())
+        if cut.saved_tokens <= waste:
+            return run(self.shorten(inputs))
+        output, shorter = (
+            run(self.shorten({name: values[rows] for name, values in inputs.items()}))
+            for rows in (slice(cut.position), slice(cut.position, None))
+        )
+        output.logits = torch.cat([output.logits[:, -1:], shorter.logits[:, -1:]])
+        for layer, other in zip(output["cache"].layers, shorter["cache"].layers, strict=True):
+            layer.keys = torch.cat([layer.keys, other.keys])
+            layer.values = torch.cat([layer.values, other.values])
+        return output
+
+    def shorten(self, inputs: Inputs) -> Inputs:
+        """The inputs with a cache in place of the columns that have only padding and the prefix.
+
+        A shorter row has less of the prefix there, so the pass computes the rest of it.
+        """
+        columns = int((inputs["position_ids"] < self._length).all(dim=0).sum())
+        positions, cache = inputs["position_ids"][:, :columns], DynamicCache()
         for layer, states in enumerate(self._states):
             keys, values = (one[:, positions].transpose(0, 1) for one in states)
             cache.update(keys, values, layer)
-        rest = {name: inputs[name][:, self._length :] for name in ("input_ids", "position_ids")}
+        rest = {name: inputs[name][:, columns:] for name in ("input_ids", "position_ids")}
         return inputs | rest | {"cache": cache}
 
 
