@@ -2,8 +2,10 @@
 
 import os
 import resource
-from pathlib import Path
+from collections.abc import Iterator
+from pathlib import Path, PurePath
 
+_CPU_LIMIT_FILES = (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us"))  # cgroup v2 and v1
 _MACOS_OPEN_FILES = 10240  # OPEN_MAX in <sys/syslimits.h>
 _MEMORY_INFO = "/proc/meminfo"
 _MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
@@ -17,12 +19,39 @@ def count_cpus() -> int:
 
 
 def count_usable_cpus() -> int:
-    """Like `count_cpus`, but at most what the container's CPU limit allows."""
+    """Like `count_cpus`, but at most what the CPU limit of a container or systemd unit allows."""
+    found = [_read_cpu_limit(folder) for folder in _list_cpu_cgroups()]
+    return min([count_cpus(), *filter(None, found)])
+
+
+def _list_cpu_cgroups() -> Iterator[Path]:
+    """This process's cgroups and their ancestors. A container may see its own one as the root."""
     try:
-        quota, period = Path("/sys/fs/cgroup/cpu.max").read_text().split()
-        return max(1, min(count_cpus(), int(quota) // int(period)))
-    except (OSError, ValueError):  # There is no such cgroup, or its quota is "max".
-        return count_cpus()
+        lines = os.fsdecode(Path("/proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:  # There is no /proc.
+        lines = []
+    root = Path("/sys/fs/cgroup")
+    yield root
+    for line in lines:
+        _, controllers, path = line.split(":", 2)
+        if controllers and "cpu" not in controllers.split(","):
+            continue
+        mount = root / "cpu" if controllers else root  # cgroup v2 names no controllers
+        own = PurePath(path.lstrip("/"))
+        yield from (mount / folder for folder in (own, *own.parents))
+
+
+def _read_cpu_limit(cgroup: Path) -> int | None:
+    """The whole cores that a cgroup allows, at least one, or None if it has no limit."""
+    for names in _CPU_LIMIT_FILES:
+        try:
+            text = " ".join((cgroup / name).read_text() for name in names)
+            quota, period = map(int, text.split())
+        except (OSError, ValueError):  # There are no such files, or the quota is "max".
+            continue
+        if quota > 0:
+            return max(1, quota // period)
+    return None
 
 
 def read_memory_limit() -> int:
