@@ -207,3 +207,36 @@ def test_a_damaged_record_is_reported(start, tmp_path):
     (tmp_path / "devices.json").write_text('{"choices": 3}')
     with pytest.raises(UsageError, match=r"devices\.json"):
         start()
+
+
+def test_a_full_card_is_left_out_even_without_an_estimate(start, capsys):
+    chooser = start(a_card(24, free=0), recipe=RECIPE | {"targetModules": ["unheard_of"]})
+    assert list_values(chooser, "models") == [()] * 3
+    assert "another program" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("free", "warns"), [(23, False), (12, True)])
+def test_a_resumed_run_warns_if_its_shares_are_no_longer_free(start, capsys, free, warns):
+    shares = list_values(start(a_card(24)), "share")
+    assert list_values(start(a_card(24, free=free * GIB)), "share") == shares
+    assert ("digest" in capsys.readouterr().err) == warns
+
+
+def test_asking_for_a_gpu_ends_the_sharing(start):
+    start(a_card(24))
+    resumed = start(a_card(24), own=ASKS)
+    assert resumed.decision.takes_turns
+    assert list_values(resumed, "share") == [None] * 3
+
+
+@pytest.mark.parametrize(("rank", "takes_turns"), [(4, True), (8, False)])
+def test_an_older_training_takes_turns_if_residents_would_score_otherwise(start, rank, takes_turns):
+    chooser = start(
+        OLD,
+        reading=5,
+        adapters={"rank": 8, "aggregation": "Product"},
+        evaluation={},
+        recipe=RECIPE | {"data": {"files": ["train.jsonl"], "holdOut": 0.1}},
+        participants=[{"name": n, "data": {"claimName": n}, "adapterRank": rank} for n in "ab"],
+    )
+    assert chooser.decision.takes_turns == takes_turns

@@ -1,7 +1,7 @@
 """Compares the estimates of `fedtrain plan` with this machine's cards, and divides those."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from fedoperator.common.formatting import format_bytes
@@ -99,6 +99,18 @@ def keep_shares(
             return None
         kept[name] = _give_share(choice, card, before.share)
     return kept
+
+
+def warn_of_taken_memory(choices: Mapping[str, Choice], cards: Sequence[Card]) -> Iterator[str]:
+    """Other programs may have taken a part of the shares that a resumed run keeps."""
+    for card in cards:
+        shares = sum(one.share or 0 for one in choices.values() if card.name in one.cards)
+        if card.free is not None and shares * card.memory > card.free:
+            yield (
+                f"GPU {card.name} has only {format_bytes(card.free)} free, less than the "
+                "participants' shares, so tasks may run out of memory and the digest may differ; "
+                "stop the other programs on it, or ask for a GPU in trainer.resources to take turns"
+            )
 
 
 def _give_share(choice: Choice, card: Card, share: float) -> Choice:

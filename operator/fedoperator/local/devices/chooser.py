@@ -148,6 +148,8 @@ class DeviceChooser:
             show(f"device of {join_names(names, _NAMES_SHOWN)}: {line}")
         if decision.takes_turns and not self.decision.takes_turns:
             self._console.warn(_TAKING_TURNS)
+        for line in card_memory.warn_of_taken_memory(decision.choices, self._machine.cards):
+            self._console.warn(line)
         most = max((choice.threads for choice in decision.choices.values()), default=1)
         if most > (cores := limits.count_usable_cpus()):
             self._console.warn(

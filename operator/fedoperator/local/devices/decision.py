@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from fedoperator.api import truncation
 from fedoperator.api.trainer import TrainerFields, count_accelerators
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import pluralize
@@ -55,6 +56,10 @@ def decide_devices(
     ]
     is_resident, gpus = spec.pods == "Resident", [card.name for card in cards]
     takes_turns = is_resident and gpu_sharing.must_take_turns(requests, gpus)
+    if is_resident and earlier.is_legacy and truncation.list_truncated(spec):
+        # Earlier versions took turns on unusable cards too, and so scored the whole adapter.
+        released = list(gpu_sharing.list_requests(spec, len(cards)))
+        takes_turns |= gpu_sharing.must_take_turns(released, gpus)
 
     on_gpus = {name: choice for name, choice in choices.items() if choice.models}
     can_share = all(
@@ -85,6 +90,8 @@ def _choose_device(
     def find_objection(card: Card) -> str:
         if card.model in had_models:
             return ""  # It was large enough, even if another program uses it just now.
+        if card.free == 0 and is_recipe(trainer):
+            return f"another program fills or holds {card.model}"
         if shortage := card_memory.explain_shortage(need, card):
             return shortage
         if before is not None and not before.cards:
