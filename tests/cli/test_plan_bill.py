@@ -234,3 +234,17 @@ def test_nobody_waits_in_rounds_of_a_fixed_length_or_with_one_participant(plan, 
 def test_values_by_name_must_match_the_participants(plan, options, named):
     code, output = plan.run(*options, **HOSPITALS)
     assert (code, named in output) == (1, True)
+
+
+def test_a_repeated_number_counts_once_and_is_not_taken_for_a_second_participant(plan):
+    told = read(plan, "--records=10k", *WORK)
+    once = read(plan, *WORK)
+    assert told["bill"] == once["bill"]
+    (warning,) = set(told["remarks"]) - set(once["remarks"])
+    assert "--records NAME=N" in warning
+
+
+def test_one_speed_for_unequal_numbers_of_gpus_is_questioned(plan):
+    told = read(plan, *WORK, "--records=south=13k", participants=give_gpus(north=4, south=1))
+    assert "the speed of south" in str(told["remarks"])
+    assert "the speed of" not in str(read(plan, *UNEQUAL)["remarks"])

@@ -18,7 +18,7 @@ def describe(spec: TrainingSpec, records: Iterable[FederatedRound]) -> str:
     each = [f"{name} waited {format_duration(seconds)}" for name, seconds in found.waited.items()]
     sentences = [
         f"In {pluralize(found.rounds, 'round')} with {format_duration(found.seconds)} of training, "
-        f"{join_first(each, 3)}, above all for {found.slowest}."
+        f"{join_first(each, 3)}. The participant that caused the most waiting was {found.slowest}."
     ]
     if found.share:
         share = f"{found.share:.0%} of the requested GPUs' time"

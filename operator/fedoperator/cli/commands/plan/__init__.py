@@ -243,6 +243,7 @@ def run(options: argparse.Namespace) -> int:
     remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
     if unused := accelerator_warning.find_warning(spec):
         remarks.append(f"warning: {unused}")
+    remarks += work.warn_of_ambiguity(spec, options, works)
     remarks += gpus.warn_of_float32(on_gpus)
     if site is not None:
         remarks += costs.warn_of_short_grace(spec, site, disk)

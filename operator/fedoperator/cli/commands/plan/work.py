@@ -2,7 +2,7 @@
 
 import argparse
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from fedoperator.api.participant import Participant
@@ -80,6 +80,24 @@ def read_works(spec: TrainingSpec, options: argparse.Namespace) -> Works:
     for name, count in devices.items():
         each[name] = replace(each[name], speed=usual.speed * count / devices[slowest])
     return Works(slowest=each[slowest], each=each, scaled_from=slowest)
+
+
+def warn_of_ambiguity(
+    spec: TrainingSpec, options: argparse.Namespace, works: Works
+) -> Iterator[str]:
+    """Warn of values that may be meant for another participant, which would falsify the bill."""
+    given = {"--records": options.records, "--tokens-per-second": options.tokens_per_second}
+    for option, values in given.items():
+        if len(set(values)) > len(dict(values)):
+            yield (
+                f"warning: {option} is repeated, and only the later value counts; "
+                f"give {option} NAME=N once for each participant"
+            )
+    if works.scaled_from and len({_count_devices(spec, one) for one in spec.participants}) > 1:
+        yield (
+            f"warning: --tokens-per-second counts as the speed of {works.scaled_from}, which "
+            "finishes last; if you measured it elsewhere, give NAME=N for each participant"
+        )
 
 
 def _check_records(spec: TrainingSpec, length: int | None, *, has_records: bool) -> None:
