@@ -70,6 +70,7 @@ def test_an_api_server_accepts_everything_that_can_be_switched_on(bare, tmp_path
         "metrics__prometheusRule__enabled": False,
         "gateway__httpRoute__enabled": False,
         "gateway__ingress__enabled": True,
+        "priorityClassName": "system-cluster-critical",  # a Pod's class must exist
     }
     file = tmp_path / "values.yaml"
     file.write_text(yaml.safe_dump(sample_values.put_all(sample_values.EVERYTHING, **here)))
