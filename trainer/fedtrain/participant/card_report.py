@@ -1,7 +1,7 @@
 """`python -m fedtrain.participant.card_report`: prints what this torch can do with each GPU.
 
-`fedtrain run` and a site's agent have no torch, so they read this line of JSON. It has the `cards`
-that torch sees, and the `problem` if it sees none.
+`fedtrain run` and a site's agent do not import torch, so they read this line of JSON. It has the
+`cards` that torch sees, and the `problem` if it sees none.
 """
 
 import ctypes
@@ -42,7 +42,7 @@ def _inspect_card(index: int, card: Any) -> dict[str, Any]:
 def _allows_several_processes(index: int) -> bool:
     try:
         driver = ctypes.CDLL("libcuda.so.1")
-    except OSError:  # The card is AMD's, so there is no telling.
+    except OSError:  # Without NVIDIA's driver, the compute mode is unknown.
         return False
     device, mode = ctypes.c_int(), ctypes.c_int()
     if driver.cuDeviceGet(ctypes.byref(device), index):
