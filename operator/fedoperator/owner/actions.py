@@ -112,7 +112,7 @@ class Actions:
             raise FieldError("fingerprint", str(error)) from error
 
     def set_limit(self, typed: Typed) -> str:
-        said = commands.set_limit(self.site, typed)
+        said = commands.set_limit(self.site, self.reader.read_log().entries, typed)
         self.reader.expire()
         return said
 
@@ -157,12 +157,12 @@ class Actions:
             return ""
         if asked != (spec.give.ledger or DEFAULT_LEDGER):
             raise UsageError("you have chosen another ledger; check its limit, and answer again")
+        entries = self.reader.read_log().entries
         try:
-            commands.check_shown_limit(self.reader.read_log().entries, typed)
-        except FieldError:
+            commands.check_shown_limit(entries, typed)
+            return commands.set_limit(self.site, entries, typed)
+        finally:
             self.reader.expire()
-            raise
-        return self.set_limit(typed)
 
     def _save_consent(self, consent: Consent, spec: ConsentSpec) -> str:
         if spec == consent.spec:

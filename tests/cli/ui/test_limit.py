@@ -99,6 +99,18 @@ def test_an_outdated_form_does_not_undo_a_lower_limit(site, before):
     assert site.known.own_limit.epsilon == 3
 
 
+@pytest.mark.parametrize("action", ["allow", "limit"])
+def test_an_outdated_form_keeps_a_delta_that_was_lowered(site, action):
+    site.command("limit", 2)
+    site.consents.check(offer(budget=BUDGET), NOW)
+    page = OwnerPage(site.root)
+    form = page.find_form(action) | {"limit": "5"}
+    site.command("limit", 2, "--delta", 1e-7)
+    submit = page.server.allow if action == "allow" else page.server.set_limit
+    submit(form)
+    assert (site.known.own_limit.epsilon, site.known.own_limit.delta) == (5, 1e-7)
+
+
 def test_the_commands_take_the_agents_directory(site, tmp_path, capsys):
     for words in (["limit", "3"], ["old-noise", "accept"], ["show"]):
         assert main(["privacy", *words, f"--out={site.root}"]) == 0

@@ -14,7 +14,7 @@ from fedoperator.sites.records.ledger.location import Location
 _COMMAND = ("-P", "-m", "fedoperator.cli", "privacy")
 
 
-def set_limit(site: Site, typed: Mapping[str, str]) -> str:
+def set_limit(site: Site, entries: Iterable[log.Entry], typed: Mapping[str, str]) -> str:
     """Set the limit in a form with the fields of `forms.list_limit_fields`. Raises UsageError."""
     least = _parse_number(typed.get("limit-needed", ""))
     epsilon = _parse_number(typed.get("limit", ""))
@@ -23,7 +23,11 @@ def set_limit(site: Site, typed: Mapping[str, str]) -> str:
     if not epsilon:
         raise FieldError("limit", "the limit must be a number above 0, such as 3")
     delta = _parse_number(typed.get("limit-delta", ""))
-    site.change_ledger(typed.get("limit-ledger", ""), "limit", str(epsilon), f"--delta={delta}")
+    name = typed.get("limit-ledger", "")
+    if (chosen := logged_spending.find_chosen_limit(entries, name)) is not None:
+        # The owner does not type a delta here, and may have lowered it since the page was read.
+        delta = min(delta, chosen.delta)
+    site.change_ledger(name, "limit", str(epsilon), f"--delta={delta}")
     return f"your privacy limit is epsilon {epsilon:.15g}"
 
 
