@@ -100,5 +100,8 @@ async def test_where_all_thousand_evaluate_the_record_fits_into_384_kib(harness)
     cluster.settle()
     status, record = await stored(harness, cluster)
     assert all(e.metrics for e in cluster.round(1).status.evaluation)
-    assert status <= 8 * KIB
+    # Only the best round's scores grow with the evaluators. Later rounds are compared with them.
+    scores = cluster.training.status.leader.values
+    assert len(scores) == 1000
+    assert status - _bytes(scores) <= 8 * KIB
     assert record <= 384 * KIB

@@ -130,7 +130,8 @@ def test_a_tracker_killed_in_the_middle_continues_from_there(
     (one,) = everything(client, "killed").values()
     assert one[run_data.STEP_MARKER] == [(n, 2.0 if n else 0.0) for n in range(41)]
     for name, values in one.items():
-        first = 0 if name.startswith("round/") else 1
+        # The values of the result belong to the last step only.
+        first = {"round": 0, "model": 40, "result": 40}.get(name.partition("/")[0], 1)
         assert [step for step, _ in values] == list(range(first, 41)), name
 
 
