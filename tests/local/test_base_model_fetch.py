@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from huggingface_hub import constants, hf_hub_download
+from huggingface_hub import close_session, constants, hf_hub_download
 
 from fedoperator.api.status import FetchedModel
 from fedoperator.api.training import Training
@@ -52,6 +52,7 @@ def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mirror]:
     }.items():
         monkeypatch.setattr(constants, name, value)
     yield server
+    close_session()  # or later tests would reach the real Hub with a client that trusts nobody
     server.stop()
 
 
