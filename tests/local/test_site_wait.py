@@ -4,6 +4,7 @@ import itertools
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -197,8 +198,11 @@ def test_rerunning_a_finished_training_serves_the_site_that_missed_its_end(site:
     assert run.returncode == 0
 
     run = federation.start(site.listen)
-    site.ask("GET", "offers")  # as an older agent asks
-    assert "has not reached north (agent too old)" in run.communicate(timeout=60)[1]
+    mark = site.ask("GET", "offers").json()["mark"]  # an older agent names no features
+    with ThreadPoolExecutor() as threads:
+        # Its next poll confirms that it has heard of the end, and lasts until the gateway stops.
+        threads.submit(site.ask, "GET", f"offers?after={mark}")
+        assert "has not reached north (agent too old)" in run.communicate(timeout=60)[1]
 
     run, body = federation.start(site.listen), {"digest": notice["result"]["digest"]}
     site.ask("POST", f"trainings/{uid}/result", json=body | {"reason": "SiteDiskFailed"})
