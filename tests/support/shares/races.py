@@ -110,6 +110,9 @@ def spend_before_rival(share: str, paths: str) -> str:
         charged = known.with_line(dataclasses.replace(LINE, uid="first"))
         rivals.append(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True))
         assert rivals[0].stdout.readline() == "0\n"
+        if share != "smb":
+            # NFS refreshes a folder when the rival opens it, so write once it waits for the lock.
+            time.sleep(3)
         return charged
 
     ledger.update(ours, charge)

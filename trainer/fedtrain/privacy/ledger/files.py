@@ -244,7 +244,8 @@ def locked(folder: Path) -> Iterator[None]:
 
 def _outwait_cached_misses(folder: Path, known: list[str]) -> None:
     """Keep the lock until every SMB client can see the files that are not among the `known` ones,
-    because versions before 0.7.0 do not refresh their view after they have taken it."""
+    because versions before 0.7.0 do not refresh their view after they have taken it. NFS remembers
+    a missing name for up to a minute, which is too long to keep a training waiting."""
     created = set(locks.refresh_folder(folder / FOLDER)) - set(known)
     if created and mounts.find_mount(folder).is_smb:
         time.sleep(_SMB_MISS_SECONDS)
