@@ -261,14 +261,15 @@ async def test_a_task_that_waits_for_the_pod_starts_with_the_owners_newest_answe
     waiting = site.offer(2, role=contract.Role.EVALUATE)
     await agent.told(waiting, "Queued")
     spec = site.owned.read(NAME).spec
-    site.owned.save(NAME, spec.replace(give=spec.give.replace(env={"TABLE": "new"})))
+    # A setting about the data would stop both tasks, so that none would wait any more.
+    trainer = spec.give.trainer.replace(node_selector={"pool": "new"})
+    site.owned.save(NAME, spec.replace(give=spec.give.replace(trainer=trainer)))
     await asyncio.sleep(2 * actions.POLL_INTERVAL)  # the agent reads the answer
     site.pod.charge(second)
     site.pod.publish(second)
+    await agent.told(second, "Succeeded")
     job = await until(lambda: agent.job(waiting.workload_name))
-    assert {"name": "TABLE", "value": "new"} in job["spec"]["template"]["spec"]["containers"][0][
-        "env"
-    ]
+    assert job["spec"]["template"]["spec"].get("nodeSelector") == {"pool": "new"}
 
 
 @pytest.mark.release
