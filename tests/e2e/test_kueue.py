@@ -87,10 +87,8 @@ def assert_loses_nothing(image: str, tmp_path: Path) -> Iterator[Any]:
             assert server.over(
                 f'fedtrain_training_reason{{training="{name}",reason="Queued"}}', seconds
             )
-            # Not even a pending alert, which would fire if the waits were longer. The exchange
-            # shares the machine's disk, which may really be nearly full.
-            alerts = f'ALERTS{{training="{name}",alertname!="FedtrainExchangeNearlyFull"}}'
-            assert not server.over(alerts, seconds)
+            # Not even a pending alert, which would fire if the waits were longer.
+            assert not server.over(f'ALERTS{{training="{name}"}}', seconds)
 
         yield check
 
