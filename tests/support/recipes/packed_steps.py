@@ -1,5 +1,7 @@
 """Takes one step with a GPU's defaults and one with padding, in one process or under torchrun."""
 
+import contextlib
+import importlib.util
 import json
 import sys
 from pathlib import Path
@@ -7,7 +9,6 @@ from unittest import mock
 
 import torch
 from torch.distributed.tensor import DTensor
-from torch.nn.attention import varlen
 
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training import attention
@@ -25,6 +26,15 @@ def make_records():
     generator = torch.Generator().manual_seed(0)
     rows = [torch.randint(3, 30, (length,), generator=generator).tolist() for length in LENGTHS]
     return [{"input_ids": ids, "labels": ids} for ids in rows]
+
+
+def record_varlen_calls():
+    """Wrap `varlen_attn` in a mock. torch 2.9 lacks the function, so its mock is never called."""
+    if importlib.util.find_spec("torch.nn.attention.varlen") is None:
+        return contextlib.nullcontext(mock.Mock())
+    from torch.nn.attention import varlen
+
+    return mock.patch.object(varlen, "varlen_attn", wraps=varlen.varlen_attn)
 
 
 def take_step(folder, *, bf16, lora=True, fsdp=False, size=None, kind=SFT, **more):
@@ -51,7 +61,7 @@ def take_step(folder, *, bf16, lora=True, fsdp=False, size=None, kind=SFT, **mor
     (batch,) = RoundBatches(records=records, count=len(records), batch_size=8, seed=0, **share)
     recipe.model.train()
     with (
-        mock.patch.object(varlen, "varlen_attn", wraps=varlen.varlen_attn) as fused,
+        record_varlen_calls() as fused,
         mock.patch.object(attention, "functional", wraps=attention.functional) as separate,
         mock.patch.object(attention, "sdpa_mask", wraps=attention.sdpa_mask) as dense,
     ):
