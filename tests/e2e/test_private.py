@@ -85,6 +85,8 @@ def test_a_continuation_with_an_empty_ledger_waits_until_the_owner_charges_it(in
         "the status names the remedy",
         lambda: re.search("`fedtrain privacy (charge .*?)`", status_of("later").get("message", "")),
     )
-    privacy("limit", "8", "--delta", "1e-4", "--folder", "pvc/later", "-n", NAMESPACE)
+    later = ("--folder", "pvc/later", "-n", NAMESPACE)
+    privacy("limit", "8", *later)
+    assert "delta from 1e-05 to 0.0001" in privacy("limit", "8", "--delta", "1e-4", *later)
     assert "epsilon 3.00 of 8 " in privacy(*remedy[1].split())
     reaches("later", "Succeeded")

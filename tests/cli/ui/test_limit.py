@@ -111,6 +111,20 @@ def test_an_outdated_form_keeps_a_delta_that_was_lowered(site, action):
     assert (site.known.own_limit.epsilon, site.known.own_limit.delta) == (5, 1e-7)
 
 
+def test_the_command_warns_only_when_it_raises_delta(site, capsys):
+    def set_limit(*words):
+        assert main(["privacy", "limit", *words, f"--out={site.root}"]) == 0
+        return capsys.readouterr().out
+
+    for words in (["2"], ["3"], ["2", "--delta=1e-7"], ["4", "--delta=1e-7"]):
+        assert "warning" not in set_limit(*words)
+    assert set_limit("5").splitlines()[0] == (
+        "warning: this raises your limit's delta from 1e-07 to 1e-05; "
+        "to keep it, repeat the command with --delta 1e-07"
+    )
+    assert (site.known.own_limit.epsilon, site.known.own_limit.delta) == (5, 1e-5)
+
+
 def test_the_commands_take_the_agents_directory(site, tmp_path, capsys):
     for words in (["limit", "3"], ["old-noise", "accept"], ["show"]):
         assert main(["privacy", *words, f"--out={site.root}"]) == 0

@@ -257,7 +257,21 @@ def _store_limit(folder: Path, site: location.Location | None, limit: ledger.Lim
         folder = site.shared_folder
         for root in account.list_sharing(site.root):
             ledger_changes.record_limit(root, site.name, "", limit)
+    old = _read_own_limit(folder)
     ledger.set_limit(folder, limit.epsilon, limit.delta)
+    if old is not None and old.delta < limit.delta:
+        # Not to stderr, because only stdout comes back from the pod that mounts a claim.
+        print(
+            f"warning: this raises your limit's delta from {old.delta} to {limit.delta}; "
+            f"to keep it, repeat the command with --delta {old.delta}"
+        )
+
+
+def _read_own_limit(folder: Path) -> ledger.Limit | None:
+    try:
+        return ledger.read(folder).own_limit
+    except (ledger.LedgerError, OSError):
+        return None  # a damaged limit is replaced, and `read_after_change` reports other damage
 
 
 def _allow(options: argparse.Namespace) -> int:
