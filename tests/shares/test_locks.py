@@ -22,7 +22,8 @@ def run_race(folder, race, *shares):
 @pytest.fixture(scope="module")
 def ledgers(tmp_path_factory):
     folder = tmp_path_factory.mktemp("ledgers")
-    unpack_release(RELEASES[7], folder / "released")  # the last one that knew nothing of shares
+    unpack_release(RELEASES[7], folder / "0.6.0")  # the last one that knew nothing of shares
+    unpack_release(RELEASES[8], folder / "0.7.0")
     return run_race(folder, "ledger", *SHARES, *LOCAL_LOCKS)
 
 
@@ -42,12 +43,12 @@ def test_only_one_node_spends_the_last_of_a_privacy_limit(ledgers, share):
 
 @pytest.mark.parametrize("share", SHARES)
 def test_a_node_that_has_just_missed_the_ledger_cannot_spend_it_again(ledgers, share):
-    assert ledgers[share]["current"] == "refused"
+    assert ledgers[share]["current"] == ledgers[share]["0.7.0"] == "refused"
 
 
 def test_a_node_with_version_0_6_is_stopped_only_on_smb(ledgers):
     """SECURITY.md says so. It also shows that the test above meets an outdated cache on NFS."""
-    outcomes = {share: ledgers[share]["released"] for share in SHARES}
+    outcomes = {share: ledgers[share]["0.6.0"] for share in SHARES}
     assert outcomes == {"nfs4": "spent", "nfs3": "spent", "smb": "refused"}
 
 

@@ -32,7 +32,14 @@ from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
 
 folder = pathlib.Path(sys.argv[1])
-print(len(ledger.read(folder).lines), flush=True)
+found, announced = len(ledger.read(folder).lines), []
+
+def announce_first_lock(event, _):
+    if event == "fcntl.flock" and not announced:
+        announced.append(True)
+        print(found, flush=True)
+
+sys.addaudithook(announce_first_lock)
 try:
     ledger.record(folder, LINE)
     print("spent")
@@ -109,10 +116,8 @@ def spend_before_rival(share: str, paths: str) -> str:
     def charge(known: ledger.Ledger) -> ledger.Ledger:
         charged = known.with_line(dataclasses.replace(LINE, uid="first"))
         rivals.append(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True))
+        # NFS refreshes a folder when the rival opens it, so write once it asks for the lock.
         assert rivals[0].stdout.readline() == "0\n"
-        if share != "smb":
-            # NFS refreshes a folder when the rival opens it, so write once it waits for the lock.
-            time.sleep(3)
         return charged
 
     ledger.update(ours, charge)
@@ -130,13 +135,13 @@ def write_while_open(share: str) -> list[int]:
 
 
 def use_ledgers(share: str) -> dict[str, Any]:
-    """All races for a ledger. The folder `released` must have the code of a released version."""
+    """All races for a ledger. The folders `0.6.0` and `0.7.0` must have those versions' code."""
     outcomes = {"together": spend_together(share)}
     if share in SHARES:
         outcomes["current"] = spend_before_rival(share, os.environ["PYTHONPATH"])
-        outcomes["released"] = spend_before_rival(
-            share, str(Path("released/trainer").resolve(strict=True))
-        )
+        for version in ("0.6.0", "0.7.0"):
+            code = Path(version, "trainer").resolve(strict=True)
+            outcomes[version] = spend_before_rival(share, str(code))
         outcomes["open"] = write_while_open(share)
     return outcomes
 
