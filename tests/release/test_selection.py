@@ -223,6 +223,10 @@ def test_release_tests_print_a_failure_at_once_and_resume(tmp_path: Path, monkey
         "uncommitted": 2,
         git("rev-parse", "HEAD"): 1,
     }
+    # pytest never offers to ignore a file that the command line names.
+    named = ("--keep-duplicates", "test_a.py")
+    assert "PASSED test_a.py" in run(*named)
+    assert "PASSED test_a.py" not in run(*named)
 
 
 SIGNALS = """

@@ -71,6 +71,10 @@ class Resume:
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         return str(collection_path) in self._passed or None
 
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """Also leave out passed files that the command line names, which pytest always collects."""
+        items[:] = [item for item in items if str(item.path) not in self._passed]
+
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         self._waiting.update(item.path for item in session.items)
         # A file may be edited while its tests run, and must then not count in its new form.
