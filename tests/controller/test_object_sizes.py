@@ -100,8 +100,9 @@ async def test_where_all_thousand_evaluate_the_record_fits_into_384_kib(harness)
     cluster.settle()
     status, record = await stored(harness, cluster)
     assert all(e.metrics for e in cluster.round(1).status.evaluation)
-    # Only the best round's scores grow with the evaluators. Later rounds are compared with them.
+    # Without `stop` and `keep`, only the best round's scores grow with the evaluators.
     scores = cluster.training.status.leader.values
     assert len(scores) == 1000
+    assert _bytes(scores) <= 32 * KIB
     assert status - _bytes(scores) <= 8 * KIB
     assert record <= 384 * KIB

@@ -64,6 +64,8 @@ class Checkout:
 
 
 BUILD = ["wheel", "sbom", "chart", "wheel"]
+STEPS = 14
+"""The runs of pytest in all parts together."""
 
 
 @pytest.fixture
@@ -84,22 +86,23 @@ def test_nothing_is_built_after_a_failed_part(checkout: Checkout) -> None:
     assert checkout.make("release", "FAILING=test-release-newer", code=2) == ["newer"]
 
 
-@pytest.mark.parametrize("failing", [1, 99], ids=["the first step", "all steps"])
-def test_a_failed_step_fails_the_target_after_the_others_have_run(checkout, failing) -> None:
-    script = 'echo "$*" >> .git/steps; test $(wc -l < .git/steps) -gt "$FAILURES"'
+def test_a_failed_step_fails_the_target_after_the_others_have_run(checkout) -> None:
+    script = 'echo "$*" >> .git/steps; test $(wc -l < .git/steps) -ne "$FAILING_STEP"'
     (checkout.folder / "step").write_text(script)
     checkout.commit()
     command = ("test-release", "RUN=", "PYTEST=sh step", "TEST_GPU=sh step")
     steps, tested = checkout.folder / ".git/steps", checkout.folder / ".tested"
 
-    checkout.make(*command, "FAILURES=0")
+    checkout.make(*command, "FAILING_STEP=0")
     assert tested.read_text() == checkout.git("rev-parse", "HEAD")
     every = steps.read_text()
-    steps.unlink()
+    assert every.count("\n") == STEPS
 
-    checkout.make(*command, f"FAILURES={failing}", code=2)
-    assert steps.read_text() == every
-    assert not tested.exists()
+    for number in range(1, STEPS + 1):
+        steps.unlink()
+        checkout.make(*command, f"FAILING_STEP={number}", code=2)
+        assert steps.read_text() == every
+        assert not tested.exists()
 
 
 @pytest.fixture
