@@ -10,6 +10,7 @@ from fedoperator.sites.agent import privacy_ledgers
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.ledger import location
+from fedtrain.privacy import ledger
 from tests.support.sites.blocker_lines import why_not_ready
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage
@@ -123,6 +124,21 @@ def test_the_command_warns_only_when_it_raises_delta(site, capsys):
         "to keep it, repeat the command with --delta 1e-07"
     )
     assert (site.known.own_limit.epsilon, site.known.own_limit.delta) == (5, 1e-5)
+
+
+@pytest.mark.parametrize("damaged", [ledger.LIMIT_FILE, ledger.LEDGER_FILE])
+@pytest.mark.parametrize("place", ["site", "claim"])
+def test_damage_does_not_hide_that_delta_may_rise(site, tmp_path, capsys, place, damaged):
+    (tmp_path / "claim").mkdir()
+    where = {"site": [f"--out={site.root}"], "claim": ["--claim", f"--folder={tmp_path}/claim"]}
+    assert main(["privacy", "limit", "2", "--delta=1e-7", *where[place]]) == 0
+    (limit,) = tmp_path.rglob(ledger.LIMIT_FILE)
+    limit.with_name(damaged).write_text("{")
+    capsys.readouterr()
+    main(["privacy", "limit", "5", *where[place]])
+    warning = capsys.readouterr().out.partition("\n")[0]
+    assert warning.startswith("warning: ")
+    assert "--delta" in warning
 
 
 def test_the_commands_take_the_agents_directory(site, tmp_path, capsys):

@@ -257,21 +257,29 @@ def _store_limit(folder: Path, site: location.Location | None, limit: ledger.Lim
         folder = site.shared_folder
         for root in account.list_sharing(site.root):
             ledger_changes.record_limit(root, site.name, "", limit)
-    old = _read_own_limit(folder)
+    warning = _describe_higher_delta(folder, limit.delta)
     ledger.set_limit(folder, limit.epsilon, limit.delta)
-    if old is not None and old.delta < limit.delta:
+    if warning:
         # Not to stderr, because only stdout comes back from the pod that mounts a claim.
-        print(
-            f"warning: this raises your limit's delta from {old.delta} to {limit.delta}; "
-            f"to keep it, repeat the command with --delta {old.delta}"
-        )
+        print(f"warning: {warning}")
 
 
-def _read_own_limit(folder: Path) -> ledger.Limit | None:
+def _describe_higher_delta(folder: Path, delta: float) -> str | None:
+    """A warning if `delta` is, or may be, higher than that of the stored limit."""
     try:
-        return ledger.read(folder).own_limit
+        old = ledger.read(folder).own_limit
     except (ledger.LedgerError, OSError):
-        return None  # a damaged limit is replaced, and `read_after_change` reports other damage
+        # A damaged limit is replaced, and `read_after_change` reports other damage.
+        return (
+            f"your earlier limit could not be read, and delta is now {delta}; "
+            "if you had chosen a lower one, repeat the command with --delta"
+        )
+    if old is None or delta <= old.delta:
+        return None
+    return (
+        f"this raises your limit's delta from {old.delta} to {delta}; "
+        f"to keep it, repeat the command with --delta {old.delta}"
+    )
 
 
 def _allow(options: argparse.Namespace) -> int:
