@@ -31,6 +31,8 @@ pytestmark = pytest.mark.processes
 
 BEFORE_0_4 = RELEASES[4]
 """It neither reports progress, nor charges private steps before they run."""
+BEFORE_0_8 = RELEASES[8]
+"""It does not tell a site how many evaluators are missing from a result."""
 TODAY, WITH_PATCHES, BEFORE_PATCHES = "today", "216ec15e", "5cb97011"
 ROUNDS = 2
 SCRIPT = """\
@@ -168,8 +170,8 @@ def test_a_training_runs_to_its_end(agent: str, gateway: str, tmp_path: Path) ->
     ("agent", "gateway"),
     [
         (TODAY, TODAY),
-        pytest.param(LATEST, TODAY, marks=for_release),
-        pytest.param(TODAY, LATEST, marks=for_release),
+        pytest.param(BEFORE_0_8, TODAY, marks=for_release),
+        pytest.param(TODAY, BEFORE_0_8, marks=for_release),
     ],
 )
 def test_a_score_that_is_not_finite_arrives(agent: str, gateway: str, tmp_path: Path) -> None:

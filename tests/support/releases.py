@@ -18,6 +18,7 @@ RELEASES = {
     6: "a507ba2c",
     7: "900416c5",
     8: "86c4ab0e",
+    9: "88aa1be9",
 }
 """The commit that released each format of stored data."""
 LATEST = RELEASES[max(RELEASES)]
