@@ -166,13 +166,13 @@ def test_a_run_ends_with_one_metric_and_a_verdict() -> None:
     lines = console.format_closing_figures(a_private_training(), found)
     assert [" ".join(line.split()) for line in lines[1:5]] == [
         "accuracy on each participant's own test data:",
-        "PARTICIPANT TEST RECORDS INITIAL ALONE TOGETHER VERDICT",
-        "north 1,000 0.5 0.6 0.8 gained",
-        "south 1,000 0.4 0.7 0.71 too close to tell",
+        "PARTICIPANT TEST RECORDS INITIAL ALONE TOGETHER ADAPTED VERDICT",
+        "north 1,000 0.5 0.6 0.8 0.99 gained",
+        "south 1,000 0.4 0.7 0.71 0.99 too close to tell",
     ]
     said = "\n".join(lines)
     assert "Epsilon 2.50 applies only to the shared model" in said
-    assert "ALONE were trained without noise" in said
+    assert "ALONE and ADAPTED were trained without noise" in said
     assert "Verdict: 1 of 2 participants gained\n  all together  gained" in said
     assert "Not included: east" in said
     assert "loss" not in said
@@ -182,7 +182,7 @@ def test_the_short_table_hides_no_objection_and_nobody_who_lost() -> None:
     found = {f"site-{n}": measure(0.5, 0.6, 0.8) for n in range(30)}
     found["last"] = measure(0.5, 0.8, 0.6)
     said = "\n".join(console.format_closing_figures(a_private_training(), found))
-    assert "last 1,000 0.5 0.8 0.6 better alone" in " ".join(said.split())
+    assert "last 1,000 0.5 0.8 0.6 0.99 better alone" in " ".join(said.split())
     assert "and 11 more participants" in said
     found = {"north": measure(0.5, 0.6, 0.8), "south": measure(0.5, 0.6, 0.8, macro_f1=0.1)}
     found["south"].alone["macro_f1"] = 0.9  # type: ignore[index]

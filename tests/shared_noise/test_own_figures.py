@@ -66,7 +66,7 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
         f"{own['loss']:.4g}" for own in (north.initial, north.alone, north.together, north.adapted)
     ]
     assert ["loss", "north", *shown] in [row[:-1] for row in rows]
-    assert " ".join(["north 400", *shown[:3], "better alone"]) in " ".join(result.stdout.split())
+    assert " ".join(["north 400", *shown, "better alone"]) in " ".join(result.stdout.split())
     assert "applies only to the shared model" in result.stdout
     assert "south has no result for adapted: ScriptFailed: ValueError: Erika" in result.stdout
 

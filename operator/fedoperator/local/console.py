@@ -414,7 +414,10 @@ def format_hints(training: Training, name: str) -> list[str]:
     """The commands for a better model, and for what the closing table leaves out. `name` is quoted
     for a shell."""
     hints = closing_advice.format_better_round(training, f"fedtrain export {name} OUT")
-    if training.spec.baselines or local_figures.has_figures(training.spec):
+    if training.spec.recipe is not None and training.status.personalized:
+        command = f"fedtrain export {name} OUT --adapted PARTICIPANT"
+        hints.append(escape.line(f"a fine-tuned model: {command}"))
+    if training.spec.baselines or training.spec.fine_tune is not None:
         hints.append(escape.line(f"all metrics and models: fedtrain describe {name}"))
     return hints
 
@@ -422,11 +425,13 @@ def format_hints(training: Training, name: str) -> list[str]:
 def format_closing(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
     """The result's baselines in short: one metric, and the verdict."""
     baselines = baselines_table.select(training, records)
-    rows, gains = gain.list_measured(baselines), gain.judge_baselines(training.spec, baselines)
+    rows = baselines_table.list_scores(training, records)
+    gains = gain.judge_baselines(training.spec, baselines)
     if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
         return format_baselines(training, records)
-    table = closing_table.format_table(rows, baselines_table.list_columns(training), gains, metric)
-    notes = baselines_table.list_caveats(training, baselines, baselines_table.TERMINAL_ROWS)
+    columns = baselines_table.list_columns(training, records)
+    table = closing_table.format_table(rows, columns, gains, metric)
+    notes = baselines_table.list_caveats(training, records, baselines_table.TERMINAL_ROWS)
     verdict = closing_table.format_verdict(gains, metric)
     return [*table, *map(escape.line, notes), *verdict]
 
@@ -440,8 +445,6 @@ def format_closing_figures(
     if (metric := closing_table.choose_metric(found, gains, training.spec)) is None:
         return [*errors, *missing] if errors else []
     columns = _list_columns(found)
-    if {"initial", "alone"}.intersection(columns):
-        columns = [column for column in columns if column != "adapted"]
     spent = [own.epsilon for own in found.values() if own.epsilon is not None]
     epsilon = "Epsilon"
     if spent:

@@ -174,7 +174,17 @@ class Run(abc.ABC):
         rounds = table(self.name, training.status, self.rounds)
         now = self._render_activity(training)
         notes = [*_describe_result(training, read_result_round(self._source, training)), *caveats]
-        return rounds + now + html.paragraphs(notes) + self._render_verdicts(training)
+        scores = self._render_fine_tuned(training) + self._render_verdicts(training)
+        return rounds + now + html.paragraphs(notes) + scores
+
+    def _render_fine_tuned(self, training: Training) -> str:
+        if not training.status.personalized:
+            return ""
+        records = read_result_round(self._source, training)
+        found = baselines_table.tabulate(training, html.MAX_ROWS, records)
+        if found is None:
+            return ""
+        return html.table(found.title, "", found.headers, found.rows) + html.paragraphs(found.notes)
 
     def _render_activity(self, training: Training) -> str:
         if training.status.terminal or not self._source.is_active:

@@ -6,7 +6,7 @@ sees. The files are listed in `fedtrain.contract.local_only`.
 
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,8 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_names
 from fedoperator.rounds.attempts.result_parsing import parse_metrics
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts.measured import Measured, count_records
+from fedoperator.verdicts.fine_tuned import OwnScores
+from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
 from fedtrain.contract import Role
 
@@ -24,7 +25,7 @@ COLUMNS = ("initial", "alone", "together", "adapted")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LocalFigures(Measured):
+class LocalFigures(OwnScores):
     """One participant's metrics on its own data; those of a model it did not measure are empty.
 
     Attributes:
@@ -35,7 +36,6 @@ class LocalFigures(Measured):
         errors: Why a column is empty although its task ran.
     """
 
-    adapted: Mapping[str, float] = field(default_factory=dict)
     epsilon: float | None = None
     model: Path | None = None
     errors: Mapping[str, str]

@@ -114,7 +114,9 @@ def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
         yield "who", "Participants", sections.render_participants(figures)
         yield "dropped", "Dropouts and retries", sections.render_dropouts(figures)
     if has_rounds:
-        yield "baselines", "Baselines", sections.render_baselines(figures)
+        is_tuned = figures.training.spec.fine_tune is not None
+        heading = "Baselines and fine-tuned models" if is_tuned else "Baselines"
+        yield "baselines", heading, sections.render_baselines(figures)
         yield "metrics", "More metrics", plots.render_other_metrics(figures)
         yield "updates", "Norms and cosines of the updates", plots.render_updates(figures)
         yield "time", "Time per phase", plots.render_timing(figures)

@@ -13,7 +13,7 @@ from fedoperator.verdicts import by_label
 
 
 def render_baselines(figures: ReportData) -> Raw:
-    """The table of initial, alone and together as HTML; empty without baselines."""
+    """The table of the baselines and the fine-tuned models as HTML; empty without either."""
     found = baselines_table.tabulate(figures.training, records=figures.records)
     if found is None:
         return Raw()

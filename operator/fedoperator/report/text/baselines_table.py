@@ -1,14 +1,15 @@
-"""Lays out the result's baselines as a table, for the terminal and the report."""
+"""Lays out the scores of the result, its baselines and its fine-tuned models as a table."""
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines, Scores
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.rounds.scores import totals
 from fedoperator.rounds.scores.baselines import compare
-from fedoperator.verdicts import comparison
+from fedoperator.verdicts import comparison, fine_tuned
+from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.result import find_headline
 
 TERMINAL_ROWS = 20
@@ -45,17 +46,28 @@ def tabulate(
 ) -> BaselinesTable | None:
     """The table, naming up to `limit` participants, or None if there is nothing to show yet."""
     baselines, spec = select(training, records), training.spec
-    if baselines is None:
+    tuning = fine_tuned.find_round(training, records)
+    if baselines is None and tuning is None:
         return None
-    columns = list_columns(training)
-    everyone = {row.name: row for row in baselines.participants}
-    listed: dict[str, Scores] = {row.name: row for row in baselines.participants[:limit]}
-    rows = [
-        row.format_cells()
-        for metric in comparison.list_metrics(everyone, columns)
-        for row in comparison.list_rows(listed | _find_total(baselines, metric), columns, metric)
-    ]
-    notes = [*list_caveats(training, baselines, limit), *_explain_gaps(baselines, columns, limit)]
+    columns = list_columns(training, records)
+    everyone = list_scores(training, records)
+    listed = dict(list(everyone.items())[:limit])
+    rows: list[tuple[str, ...]] = []
+    for metric in comparison.list_metrics(everyone, columns):
+        total = _find_total(training, baselines, everyone, metric)
+        rows += [
+            row.format_cells() for row in comparison.list_rows(listed | total, columns, metric)
+        ]
+    notes = list(list_caveats(training, records, limit))
+    if len(everyone) > limit:
+        where = "`fedtrain report`" if tuning else "status.baselines"
+        notes.append(f"{len(everyone) - limit} more participants are in {where}.")
+    # A failed fine-tuning does not change the means of the baselines.
+    if _has_gaps(everyone, list_columns(training) if baselines else columns):
+        notes.append("The means leave out participants with a gap in their row.")
+    headers = ("metric", "participant", *columns)
+    if baselines is None:
+        return BaselinesTable(title="Fine-tuned models", headers=headers, rows=rows, notes=notes)
     if not rows and not notes and baselines.round:
         if spec.budget is not None and spec.evaluator is None:
             notes.append(
@@ -68,39 +80,80 @@ def tabulate(
         return None
     count = "1 round" if baselines.round == 1 else f"{baselines.round} rounds"
     title = f"Baselines after {count}" if baselines.round else "Baselines"
-    return BaselinesTable(
-        title=title, headers=("metric", "participant", *columns), rows=rows, notes=notes
-    )
+    return BaselinesTable(title=title, headers=headers, rows=rows, notes=notes)
 
 
-def list_columns(training: Training) -> list[str]:
-    return [c for c in COLUMNS if c == "together" or c.capitalize() in training.spec.baselines]
+def list_columns(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
+    columns = [c for c in COLUMNS if c == "together" or c.capitalize() in training.spec.baselines]
+    if fine_tuned.find_round(training, records) is not None:
+        columns.append(fine_tuned.COLUMN)
+    return columns
 
 
-def list_caveats(training: Training, baselines: Baselines | None, limit: int) -> Iterator[str]:
-    """Which results of the first `limit` participants are missing, or not quite comparable."""
+def list_scores(training: Training, records: Sequence[FederatedRound]) -> dict[str, OwnScores]:
+    """The scores of each evaluator, and of each participant that fine-tunes."""
+    baselines = select(training, records) or Baselines()
+    scores = {
+        row.name: replace(_convert(row), records=row.records or {})
+        for row in baselines.participants
+    }
+    if (tuning := fine_tuned.find_round(training, records)) is not None:
+        for name, own in fine_tuned.list_scores(training.spec, tuning).items():
+            scores[name] = replace(scores.get(name, own), adapted=own.adapted)
+    return scores
+
+
+def list_caveats(
+    training: Training, records: Sequence[FederatedRound], limit: int
+) -> Iterator[str]:
+    """Which results of up to `limit` participants are missing, or not quite comparable."""
     columns = list_columns(training)
-    for row in (baselines or Baselines()).participants[:limit]:
+    for row in (select(training, records) or Baselines()).participants[:limit]:
         for column in columns:
             if column in row.missing:
                 yield f"{row.name} has no result for {column}: {row.missing[column]}"
     if "alone" in columns and training.status.abandoned_rounds:
         yield "Training alone includes the rounds that the federation abandoned."
+    if (tuning := fine_tuned.find_round(training, records)) is None:
+        return
+    lost = [task for task in tuning.status.personalization if task.is_lost]
+    for task in lost[:limit]:
+        why = f"{task.reason or task.state}: {task.message}"
+        yield f"{task.name} has no result for {fine_tuned.COLUMN}: {why[:300]}"
+    meaning = "ADAPTED is each participant's fine-tuned model"
+    if training.spec.baselines:
+        meaning += "; verdicts judge only the shared one (TOGETHER)"
+    yield f"{meaning}."
+    yield from fine_tuned.list_caveats(training.spec)
 
 
-def _find_total(baselines: Baselines, metric: str) -> dict[str, Scores]:
+def _convert(scores: Scores) -> OwnScores:
+    return OwnScores(initial=scores.initial, alone=scores.alone, together=scores.together)
+
+
+def _find_total(
+    training: Training, baselines: Baselines | None, everyone: Mapping[str, OwnScores], metric: str
+) -> dict[str, OwnScores]:
     """The row below several participants, with a name that none of them can have."""
-    if len(baselines.participants) < 2:
-        return {}
-    if baselines.has_totals(metric):
-        return {f"({totals.OVER_RECORDS})": baselines.from_counts}
-    return {f"({totals.MEAN})": baselines.mean}
+    tuned = training.status.personalized.get(metric)
+    if baselines is None:
+        if tuned is None or len(everyone) < 2:
+            return {}
+        is_counted = tuned.from_counts
+        total = OwnScores(together={metric: tuned.before}, adapted={metric: tuned.after})
+    else:
+        if len(baselines.participants) < 2:
+            return {}
+        is_counted = baselines.has_totals(metric)
+        total = _convert(baselines.from_counts if is_counted else baselines.mean)
+        # Totals can be compared only if they are of one kind, and of the same participants.
+        rows = comparison.list_rows(everyone, [*list_columns(training), fine_tuned.COLUMN], metric)
+        is_complete = all(None not in row.values for row in rows)
+        if tuned is not None and tuned.from_counts == is_counted and is_complete:
+            total = replace(total, adapted={metric: tuned.after})
+    return {f"({totals.describe_basis(from_counts=is_counted)})": total}
 
 
-def _explain_gaps(baselines: Baselines, columns: list[str], limit: int) -> Iterator[str]:
-    participants = baselines.participants
-    if len(participants) > limit:
-        yield f"{len(participants) - limit} more participants are in status.baselines."
-    counts = {sum(len(getattr(row, column)) for column in columns) for row in participants}
-    if len(counts) > 1:
-        yield "The means leave out participants with a gap in their row."
+def _has_gaps(everyone: Mapping[str, OwnScores], columns: Sequence[str]) -> bool:
+    counts = {sum(len(getattr(row, column)) for column in columns) for row in everyone.values()}
+    return len(counts) > 1

@@ -1,0 +1,69 @@
+"""Every view shows each participant's fine-tuned scores beside its others."""
+
+import pytest
+
+from fedoperator.local import console
+from fedoperator.report.text import baselines_table
+from fedoperator.rounds.observed import Failure
+from fedtrain.contract import Role
+from tests.support.rounds.simulator import a_cluster
+
+SCORES = {"north": 0.9, "south": 0.6, "east": 0.75}
+BOTH = {"baselines": ["Initial", "Alone"]}
+
+
+def fine_tune(failing=(), **spec):
+    cluster = a_cluster(rounds=2, retries=0, personalization={"fineTune": {}}, **spec)
+    for _ in range(30):
+        if cluster.settle().active_tasks(Role.PERSONALIZE):
+            break
+        cluster.succeed_all()
+    for name, score in SCORES.items():
+        task = cluster.task(name, Role.PERSONALIZE)
+        if name in failing:
+            cluster.fail(task, Failure.CONTRACT, "NoEvaluate")
+        else:
+            cluster.succeed(task, before={"accuracy": 0.2}, metrics={"accuracy": score}, samples=20)
+    cluster.run_to_end()
+    return cluster.training, [cluster.round(2)]
+
+
+def read_accuracies(training, records):
+    """`together` and `adapted`, by participant."""
+    table = baselines_table.tabulate(training, records=records)
+    assert table.headers[-2:] == ("together", "adapted")
+    return {row[1]: row[-2:] for row in table.rows if row[0] == "accuracy"}
+
+
+@pytest.mark.parametrize(
+    "evaluation", [None, {}, BOTH, {"by": "north", "baselines": ["Initial"]}], ids=str
+)
+def test_both_tables_have_every_participant_whoever_evaluates(evaluation):
+    training, records = fine_tune(evaluation=evaluation)
+    found = read_accuracies(training, records)
+    closing = [line.split() for line in console.format_closing(training, records)]
+    for name, score in SCORES.items():
+        assert found[name] == ("0.2", str(score))
+        assert any(words[:1] == [name] and str(score) in words for words in closing)
+
+
+@pytest.mark.parametrize("evaluation", [{}, BOTH], ids=str)
+def test_the_mean_includes_the_fine_tuned_models(evaluation):
+    found = read_accuracies(*fine_tune(evaluation=evaluation))
+    assert found["(mean over participants)"] == ("0.2", "0.75")
+
+
+@pytest.mark.parametrize(("evaluation", "mean"), [({}, "0.825"), (BOTH, "-")], ids=str)
+def test_a_failure_is_explained_and_no_means_of_different_members_are_compared(evaluation, mean):
+    training, records = fine_tune(["south"], evaluation=evaluation)
+    found = read_accuracies(training, records)
+    assert found["south"] == ("0.2", "-")
+    assert found["(mean over participants)"][1] == mean
+    closing = "\n".join(console.format_closing(training, records))
+    assert "south has no result for adapted: NoEvaluate" in closing
+
+
+def test_the_check_of_memorization_is_not_taken_for_one_of_the_fine_tuned_models():
+    recipe = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
+    training, records = fine_tune(recipe=recipe, evaluation={"memorization": {}})
+    assert "not checked for memorization" in "\n".join(console.format_closing(training, records))
