@@ -7,7 +7,14 @@ from fedoperator.verdicts import caveats
 from fedoperator.verdicts.regression import Fall
 from fedoperator.verdicts.result import ModelScores
 
-KINDS = ("missing_evaluators", "missing_updates", "worse_than_initial", "not_compared", "truncated")
+KINDS = (
+    "missing_evaluators",
+    "missing_updates",
+    "worse_than_initial",
+    "worse_for_evaluators",
+    "not_compared",
+    "truncated",
+)
 FALL = Fall(metric="accuracy", value=2 / 3, initial=0.9, may_be_chance=False)
 LATE = {"missing_evaluators": "north (Late), south (Late)"}
 

@@ -320,11 +320,11 @@ def test_totals_from_counts_replace_means_if_they_cover_the_same_records(south_a
     )
     found = gain.find_totals(baselines)
     assert (found.alone["f1"], found.together["f1"]) == totals
-    gains = gain.judge_baselines(spec_with(), baselines)
+    gains = gain.judge_baselines(spec_with(), baselines, None)
     assert (gains.overall.other, gains.overall.together) == totals
     assert gains.participants["north"].records == 30
 
 
 def test_a_training_without_baselines_has_no_verdicts() -> None:
-    found = gain.judge_baselines(spec_with(), None)
+    found = gain.judge_baselines(spec_with(), None, None)
     assert found == gain.Gains(participants={}, unknown=[], overall=None)

@@ -76,7 +76,11 @@ def read_figures(
     pods = TrainingPods(found.server, training, image)
     names = {one.scratch.claim_name: one.name for one in owners if one.scratch}
     mounts = [Mount(claim) for claim in names if found.server.read_claim(claim)]
-    files = [*contract.LOCAL_RESULT_FILES.values(), contract.PERSONAL_FOLDER + download.OUTLINE]
+    files = [
+        *contract.LOCAL_RESULT_FILES.values(),
+        contract.LOCAL_LABELS_FILE,
+        contract.PERSONAL_FOLDER + download.OUTLINE,
+    ]
     folder = contract.training_folder(training.name, training.uid)
     with tempfile.TemporaryDirectory(prefix="fedtrain-") as temporary:
         out = Path(temporary)

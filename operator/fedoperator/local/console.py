@@ -424,9 +424,8 @@ def format_hints(training: Training, name: str) -> list[str]:
 
 def format_closing(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
     """The result's baselines in short: one metric, and the verdict."""
-    baselines = baselines_table.select(training, records)
     rows = baselines_table.list_scores(training, records)
-    gains = gain.judge_baselines(training.spec, baselines)
+    gains = baselines_table.judge(training, records)
     if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
         return format_baselines(training, records)
     columns = baselines_table.list_columns(training, records)
@@ -524,7 +523,5 @@ def format_baselines(training: Training, records: Sequence[FederatedRound] = ())
     if table is None:
         return []
     lines = align_columns(table.headers, table.rows) if table.rows else []
-    verdicts = format_gains(
-        gain.judge_baselines(training.spec, baselines_table.select(training, records))
-    )
+    verdicts = format_gains(baselines_table.judge(training, records))
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]

@@ -199,8 +199,8 @@ class Run(abc.ABC):
         return tasks + html.paragraphs(filter(None, [view.note]))
 
     def _render_verdicts(self, training: Training) -> str:
-        baselines = baselines_table.select(training, read_result_round(self._source, training))
-        return render_gains(gain.judge_baselines(training.spec, baselines))
+        records = read_result_round(self._source, training)
+        return render_gains(baselines_table.judge(training, records))
 
 
 def _describe_result(training: Training, records: Sequence[FederatedRound]) -> list[str]:
@@ -218,7 +218,7 @@ def _describe_result(training: Training, records: Sequence[FederatedRound]) -> l
 
 def render_gains(gains: gain.Gains, *remarks: str) -> str:
     if not gains.participants:
-        return ""
+        return html.paragraphs(gain_text.format_lines(gains, html.MAX_ROWS))
     rows = [
         (name, gain_text.describe(one)) for name, one in gain_text.list_rows(gains, html.MAX_ROWS)
     ]

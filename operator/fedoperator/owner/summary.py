@@ -85,6 +85,8 @@ def _describe_gains(path: Path) -> _Fields:
     for name, own in result.figures.items():
         if found := own.judge(result.criterion):
             yield "Verdict", f"for {name}, {gain_text.describe(found)}"
+        if own.constant:
+            yield "Accuracy", f"for {name}: {gain_text.describe_constant(own.constant)}"
 
 
 def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:

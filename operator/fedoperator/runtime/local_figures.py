@@ -16,6 +16,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_names
 from fedoperator.rounds.attempts.result_parsing import parse_metrics
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.verdicts.constant_answer import tally_line
 from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
@@ -114,6 +115,7 @@ def _read_participant(
     return LocalFigures(
         **metrics,
         records=records,
+        tallies=tally_line(_find_line(home / contract.LOCAL_LABELS_FILE, number)),
         epsilon=epsilon,
         model=model if has_model else None,
         errors=errors,
@@ -121,8 +123,11 @@ def _read_participant(
 
 
 def _read_line(home: Path, role: Role, number: int) -> dict[str, Any]:
+    return _find_line(home / contract.LOCAL_RESULT_FILES[role], number)
+
+
+def _find_line(file: Path, number: int) -> dict[str, Any]:
     """The line of the last attempt in a round, or nothing if there was none."""
-    file = home / contract.LOCAL_RESULT_FILES[role]
     try:
         texts = file.read_text(encoding="utf-8", errors="replace").splitlines()
     except FileNotFoundError:

@@ -2,16 +2,18 @@
 
 import enum
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
 from fedoperator.api.baseline_status import COLUMNS, Baselines
 from fedoperator.api.training import TrainingSpec
-from fedoperator.verdicts import main_metric
+from fedoperator.verdicts import constant_answer, main_metric
+from fedoperator.verdicts.constant_answer import ConstantAnswer
 from fedoperator.verdicts.interval import compute_interval
 from fedoperator.verdicts.main_metric import Criterion, Goal
-from fedoperator.verdicts.measured import Measured, pool
+from fedoperator.verdicts.measured import Measured, count_copies, pool
+from fedoperator.verdicts.remedies import Remedy, list_remedies
 
 Rival = Literal["initial", "alone"]
 
@@ -34,6 +36,8 @@ class Gain:
         records: The number of test records, if it is known.
         interval: The 95% interval of `together - other`, or None if the difference is untested.
         main: The untested verdict of the main metric, if a tested accuracy has decided instead.
+        is_withheld: Whether the lead is no gain, because a constant answer may be as good.
+        is_equal_mean: Whether the scores are means in which each participant counts the same.
     """
 
     verdict: Verdict
@@ -44,6 +48,8 @@ class Gain:
     records: int | None
     interval: tuple[float, float] | None
     main: "Gain | None" = None
+    is_withheld: bool = False
+    is_equal_mean: bool = False
 
     @property
     def is_worse(self) -> bool:
@@ -67,11 +73,15 @@ class Gains:
     Attributes:
         participants: Those with a verdict, the worst off first; the others are `unknown`.
         overall: The verdict for all together, unless their scores cannot be combined.
+        constant: How a classifier compares with the most common label, over all test records.
+        remedies: What may help the participants that are worse off, if there are any.
     """
 
     participants: Mapping[str, Gain]
     unknown: list[str]
     overall: Gain | None
+    constant: ConstantAnswer | None = None
+    remedies: Sequence[Remedy] = ()
 
 
 def judge(measured: Measured, goal: Goal = None) -> Gain | None:
@@ -99,19 +109,27 @@ def judge(measured: Measured, goal: Goal = None) -> Gain | None:
 
 def judge_metric(measured: Measured, name: str, goal: Goal = None) -> Gain | None:
     """The verdict by one metric. Beating the model trained alone is no gain if the initial model
-    scores higher still, because the participant could have kept that."""
+    scores higher still, because the participant could have kept that, or if a classifier does not
+    clearly beat a constant answer."""
     if (criterion := main_metric.find_criterion(name, goal)) is None:
         return None
     before, alone = compare(measured, criterion, "initial"), compare(measured, criterion, "alone")
-    if before is None:
-        return alone
-    if before.is_worse or (before.is_behind and alone and alone.verdict is Verdict.GAINED):
+    if before and before.is_worse:
         return before
+    if alone is None or alone.verdict is not Verdict.GAINED:
+        return alone
+    if before and before.is_behind:
+        return before
+    if measured.constant and not measured.constant.is_beaten:
+        return replace(alone, verdict=Verdict.TOO_CLOSE, is_withheld=True)
     return alone
 
 
 def judge_all(rows: Mapping[str, Measured], goal: Goal, totals: Measured | None = None) -> Gains:
     """The verdicts of several participants. `totals` has the totals of their metrics, if known."""
+    totals = totals or Measured()
+    constant = totals.constant or _compare_tallies([row for row in rows.values() if row.together])
+    rows = {name: replace(row, constant=constant) for name, row in rows.items()}
     found = {name: one for name, row in rows.items() if (one := judge(row, goal))}
     ranked = dict(sorted(found.items(), key=lambda item: list(Verdict).index(item[1].verdict)))
     tested = [row for row in rows.values() if row.together]
@@ -120,7 +138,7 @@ def judge_all(rows: Mapping[str, Measured], goal: Goal, totals: Measured | None 
     if len(compared) == 1:
         overall = judge(compared[0], goal)
     elif compared:
-        pooled = pool(compared, totals or Measured())
+        pooled = replace(pool(compared, totals), constant=constant)
         overall = judge(pooled, goal)
         has_fallen = any(one.rival == "initial" for one in found.values())
         if has_fallen and overall and overall.criterion.metric not in pooled.initial:
@@ -131,7 +149,25 @@ def judge_all(rows: Mapping[str, Measured], goal: Goal, totals: Measured | None 
         overall = None  # it would leave out somebody who fell, and has no baseline Alone
     unknown = [name for name in rows if name not in found]
     has_rivals = any(row.alone for row in rows.values())
-    return Gains(participants=ranked, unknown=unknown if has_rivals else [], overall=overall)
+    has_losers = any(one.is_worse for one in found.values())
+    return Gains(
+        participants=ranked,
+        unknown=unknown if has_rivals else [],
+        overall=overall,
+        constant=constant,
+        remedies=list_remedies(goal) if has_losers and isinstance(goal, TrainingSpec) else (),
+    )
+
+
+def _compare_tallies(rows: Sequence[Measured]) -> ConstantAnswer | None:
+    """The comparison with a constant answer, if all participants have complete tallies."""
+    if not rows:
+        return None
+    for row in rows:
+        if not constant_answer.is_complete(row.tallies, row.together, row.records.get("together")):
+            return None
+    tallies = constant_answer.add_tallies(row.tallies for row in rows)
+    return constant_answer.compare(tallies, count_copies(rows, "together"))
 
 
 def list_measured(baselines: Baselines | None) -> dict[str, Measured]:
@@ -147,9 +183,18 @@ def list_measured(baselines: Baselines | None) -> dict[str, Measured]:
     }
 
 
-def judge_baselines(spec: TrainingSpec, baselines: Baselines | None) -> Gains:
-    """The verdicts on a model. Take its `baselines` from `verdicts.result`."""
-    return judge_all(list_measured(baselines), spec, find_totals(baselines or Baselines()))
+def judge_baselines(
+    spec: TrainingSpec, baselines: Baselines | None, constant: ConstantAnswer | None
+) -> Gains:
+    """The verdicts on a model. Take its `baselines` and `constant` from `verdicts.result`."""
+    baselines = baselines or Baselines()
+    totals = replace(find_totals(baselines), constant=constant)
+    gains = judge_all(list_measured(baselines), spec, totals)
+    overall = gains.overall
+    if overall is None or overall.interval or baselines.has_totals(overall.criterion.metric):
+        return gains  # these scores are over all records, whatever the weights
+    is_equal_mean = spec.weight.by == "Uniform" and len(baselines.participants) > 1
+    return replace(gains, overall=replace(overall, is_equal_mean=is_equal_mean))
 
 
 def find_totals(baselines: Baselines) -> Measured:

@@ -6,7 +6,9 @@ from typing import Literal
 from fedoperator.api.metric_names import guess_less_is_better
 from fedoperator.common.formatting import join_names, pluralize
 from fedoperator.verdicts import direction
+from fedoperator.verdicts.constant_answer import ConstantAnswer
 from fedoperator.verdicts.gain import Gain, Gains, Verdict
+from fedoperator.verdicts.remedies import Remedy
 
 ALL = "all together"
 UNTESTED = (
@@ -15,6 +17,12 @@ UNTESTED = (
 )
 _NOT_TESTED = "(significance not tested)"
 UNKNOWN_DIRECTION = "It is not known whether more or less of these scores is better."
+_CONSTANT = "always answering the most common label"
+_WITHHELD = f"the model does not clearly beat {_CONSTANT}"
+_REMEDIES = {
+    Remedy.EQUAL_WEIGHTS: "`weight: {by: Uniform}` to give small participants an equal say",
+    Remedy.FINE_TUNING: "`personalization.fineTune` to adapt the model to each participant",
+}
 
 
 def name_verdict(gain: Gain) -> str:
@@ -25,11 +33,16 @@ def describe_evidence(gain: Gain) -> str:
     """The two scores, the number of test records and the interval."""
     count = f"{gain.records:,}" if gain.records else "an unknown number of"
     text = f"{_describe_scores(gain)}, on {count} test records"
+    if gain.is_equal_mean:
+        text += ", with each participant counting equally"
     if gain.interval:
         low, high = map(_format_points, gain.interval)
         text += f"; 95% interval {low} to {high} points"
+    if gain.is_withheld:
+        text += f"; but {_WITHHELD}"
     if gain.objection:
-        text += f"; but {_describe_scores(gain.objection)} {_NOT_TESTED}"
+        conjunction = "and" if gain.is_withheld else "but"
+        text += f"; {conjunction} {_describe_scores(gain.objection)} {_NOT_TESTED}"
     less = gain.criterion.less_is_better
     if guess_less_is_better(gain.criterion.metric) not in (None, less):
         text += f"; the training says that {direction.describe(less)}, despite the metric's name"
@@ -38,6 +51,17 @@ def describe_evidence(gain: Gain) -> str:
 
 def describe(gain: Gain) -> str:
     return f"{name_verdict(gain)}: {describe_evidence(gain)}"
+
+
+def describe_constant(found: ConstantAnswer) -> str:
+    """The accuracies, and the mean recall too if they do not settle the matter."""
+    own = f"The shared model's accuracy is {found.accuracy:.4g}"
+    text = f"{own}, and {_CONSTANT} scores {found.share:.4g}."
+    if found.beats_share:
+        return text
+    relation = "clearly beats" if found.beats_chance else "does not clearly beat"
+    recall = f"The model's mean recall of {found.recall:.4g}"
+    return f"{text} {recall} {relation} chance ({found.chance:.4g})."
 
 
 def summarize(gains: Gains, over: str = "") -> str:
@@ -54,6 +78,8 @@ def summarize(gains: Gains, over: str = "") -> str:
         text = "Too close to tell" + (f" who gained{over}" if over else "")
         if gains.overall and gains.overall.verdict is not Verdict.TOO_CLOSE:
             return f"{text} for each participant; {ALL}: {name_verdict(gains.overall)}"
+        if any(one and one.is_withheld for one in (*found, gains.overall)):
+            return f"{text}, because {_WITHHELD}"
         if gains.overall and gains.overall.records:
             text += f" on {gains.overall.records:,} test records"
     else:
@@ -74,6 +100,8 @@ def list_rows(gains: Gains, limit: int) -> list[tuple[str, Gain]]:
 def list_notes(gains: Gains, limit: int) -> list[str]:
     """What the rows leave out."""
     found, notes = gains.participants.values(), []
+    if gains.constant:
+        notes.append(describe_constant(gains.constant))
     if len(found) > limit:
         notes.append(f"Not listed: {pluralize(len(found) - limit, 'more participant')}.")
     if gains.unknown:
@@ -82,13 +110,16 @@ def list_notes(gains: Gains, limit: int) -> list[str]:
         notes.append("There is no verdict for all together.")
     if any(one.interval is None or one.objection for one in found):
         notes.append(UNTESTED)
+    if gains.remedies:
+        settings = ", or ".join(_REMEDIES[remedy] for remedy in gains.remedies)
+        notes.append(f"In the next training, try {settings}.")
     return notes
 
 
 def format_lines(gains: Gains, limit: int) -> list[str]:
-    """A paragraph for a terminal, or nothing if nobody has a verdict."""
+    """A paragraph for a terminal. If nobody has a verdict, it has at most the constant answer."""
     if not gains.participants:
-        return []
+        return [describe_constant(gains.constant)] if gains.constant else []
     rows = list_rows(gains, limit)
     width = max(len(name) for name, _ in rows)
     lines = [f"  {name:<{width}}  {describe(one)}" for name, one in rows]

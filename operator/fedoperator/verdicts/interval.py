@@ -11,7 +11,7 @@ records, as is usual, and up to √2 times too narrow if each fails where the ot
 
 import math
 
-_Z = 1.959964
+Z_95 = 1.959964
 
 
 def compute_interval(
@@ -26,6 +26,6 @@ def compute_interval(
 
 def _measure_margins(share: float, records: float) -> tuple[float, float]:
     """How far Wilson's score interval reaches below and above a share."""
-    center = (records * share + _Z**2 / 2) / (records + _Z**2)
-    half = _Z * math.sqrt(records * share * (1 - share) + _Z**2 / 4) / (records + _Z**2)
+    center = (records * share + Z_95**2 / 2) / (records + Z_95**2)
+    half = Z_95 * math.sqrt(records * share * (1 - share) + Z_95**2 / 4) / (records + Z_95**2)
     return share - (center - half), center + half - share

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from fedoperator.api.base import MAX_SAFE_INTEGER
 from fedoperator.api.baseline_status import COLUMNS
 from fedoperator.api.metric_names import normalize
+from fedoperator.verdicts.constant_answer import ConstantAnswer, Tallies
 
 _SHARE = re.compile(
     "(e?val_|valid_|validation_|dev_|test_)?(acc|accuracy|exact_match|rewards_accuracies)"
@@ -36,12 +37,19 @@ def drop_ties(metrics: Mapping[str, float]) -> dict[str, float]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measured:
-    """The metrics of three models, and by model the number of test `records`, where it is known."""
+    """The metrics of three models, and by model the number of test `records`, where it is known.
+
+    Attributes:
+        constant: How the classifier `together` compares with the most common label, if known.
+        tallies: Its counts by label, from which `gain.judge_all` finds that for all participants.
+    """
 
     initial: Mapping[str, float] = field(default_factory=dict)
     alone: Mapping[str, float] = field(default_factory=dict)
     together: Mapping[str, float] = field(default_factory=dict)
     records: Mapping[str, int] = field(default_factory=dict)
+    constant: ConstantAnswer | None = None
+    tallies: Tallies = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         # A site's own figures have the ties, and so has a status that an earlier version wrote.
@@ -83,10 +91,9 @@ def pool(rows: Sequence[Measured], totals: Measured) -> Measured:
     compared = ("together", "alone" if rows[0].alone else "initial")
     records, sizes = {}, {}
     for model in (one for one in COLUMNS if all(one in row.records for row in rows)):
-        copies = Counter((row.records[model], _identify_test_set(row)) for row in rows)
         total = sum(row.records[model] for row in rows)
-        records[model] = sum(count for count, _ in copies)
-        size = total**2 / sum(count * times**2 for (count, _), times in copies.items())
+        records[model] = sum(count for count, _ in _count_test_sets(rows, model))
+        size = total / count_copies(rows, model)
         for metric in rows[0].together:
             if all(row.find_size(one, metric) for row in rows for one in (model, *compared)):
                 right = sum(getattr(row, model)[metric] * row.records[model] for row in rows)
@@ -97,6 +104,17 @@ def pool(rows: Sequence[Measured], totals: Measured) -> Measured:
             models["initial"].pop(metric, None)
     initial, alone, together = models.values()
     return _Pooled(initial=initial, alone=alone, together=together, records=records, sizes=sizes)
+
+
+def count_copies(rows: Sequence[Measured], model: str) -> float:
+    """How many participants have scored the model on the average test record; see `pool`."""
+    test_sets = _count_test_sets(rows, model).items()
+    total = sum(count * times for (count, _), times in test_sets)
+    return sum(count * times**2 for (count, _), times in test_sets) / total if total else 1
+
+
+def _count_test_sets(rows: Sequence[Measured], model: str) -> Counter[tuple[int, tuple[str, ...]]]:
+    return Counter((row.records.get(model, 0), _identify_test_set(row)) for row in rows)
 
 
 def _identify_test_set(row: Measured) -> tuple[str, ...]:

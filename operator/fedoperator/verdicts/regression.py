@@ -19,6 +19,23 @@ class Fall(Model):
     may_be_chance: bool
 
 
+class Loser(Model):
+    """An evaluator whose verdict is "worse than before training"."""
+
+    name: str
+    is_tested: bool
+
+
+def list_losers(spec: TrainingSpec, baselines: Baselines) -> list[Loser]:
+    """Those for whom the model `together` has fallen, which a better total can hide."""
+    losers = []
+    for name, row in gain.list_measured(baselines).items():
+        found = gain.judge(row, spec)
+        if found and found.verdict is gain.Verdict.WORSE_THAN_BEFORE:
+            losers.append(Loser(name=name, is_tested=found.interval is not None))
+    return losers
+
+
 def find_fall(spec: TrainingSpec, baselines: Baselines) -> Fall | None:
     """How the model `together` has fallen by the main metric, or None if it has not."""
     baselines = _drop_alone(spec, baselines)

@@ -16,7 +16,8 @@ from fedoperator.api.score_status import Coverage
 from fedoperator.api.status import BestModel, Spread, TrainingStatus
 from fedoperator.api.task_status import any_open
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.verdicts import coverage, direction, regression
+from fedoperator.verdicts import constant_answer, coverage, direction, gain, regression
+from fedoperator.verdicts.measured import count_copies
 
 NOTHING_RANKED = "NothingRanked"
 
@@ -34,6 +35,8 @@ class ModelScores(Model):
         baselines: The baselines, with this model's scores as `together`, if they are known.
         truncated: The evaluators who scored only the part of it that fits their `adapterRank`.
         fall: How it is worse than the initial model, if it is.
+        losers: The evaluators for whom it is worse than the initial model.
+        constant: How it compares with always answering the most common label, if it classifies.
         uncompared_round: An earlier best round with which it could not be compared.
     """
 
@@ -50,6 +53,8 @@ class ModelScores(Model):
     baselines: Baselines | None = None
     truncated: list[str] = Field(default_factory=list)
     fall: regression.Fall | None = None
+    losers: list[regression.Loser] = Field(default_factory=list)
+    constant: constant_answer.ConstantAnswer | None = None
     uncompared_round: int | None = None
 
 
@@ -118,8 +123,23 @@ def find_scores(
         baselines=baselines,
         truncated=coverage.find_truncated(training, number) if scores.metrics else [],
         fall=fall,
+        losers=regression.list_losers(spec, baselines) if baselines else [],
+        constant=_compare_constant(scores, baselines),
         uncompared_round=best.uncompared_round if best and best.round == number else None,
     )
+
+
+def _compare_constant(
+    scores: ModelScores, baselines: Baselines | None
+) -> constant_answer.ConstantAnswer | None:
+    tallies = constant_answer.tally_scores(scores.label_scores)
+    rows = list(gain.list_measured(baselines).values())
+    records = sum(row.records.get("together", 0) for row in rows)
+    if scores.coverage and scores.coverage.records:
+        records = scores.coverage.records
+    if not constant_answer.is_complete(tallies, scores.metrics, records):
+        return None
+    return constant_answer.compare(tallies, count_copies(rows, "together"))
 
 
 def read_metrics(status: TrainingStatus, number: int, record: FederatedRound | None) -> ModelScores:

@@ -3,6 +3,7 @@
 They leave these files in `$FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/`:
 
     evaluations.jsonl, alone.jsonl, personalize.jsonl   a line of metrics, or an error, per attempt
+    labels.jsonl                                        each label's scores, per evaluation
     alone.log, personalize.log                          what the script has printed
     personal/<round>-<attempt>/                         the fine-tuned model
 """
@@ -18,6 +19,8 @@ LOCAL_RESULT_FILES: Mapping[Role, str] = {
     Role.PERSONALIZE: "personalize.jsonl",
     Role.ALONE: "alone.jsonl",
 }
+
+LOCAL_LABELS_FILE = "labels.jsonl"
 
 LOCAL_RESULT_NOTE = "result.json"
 """File in `FEDTRAIN_LEDGER` with a copy of the task's line, for a site's agent."""

@@ -17,6 +17,7 @@ from typing import Any
 from fedtrain.checkpoint import round_state
 from fedtrain.contract import (
     LEDGER_ENV,
+    LOCAL_LABELS_FILE,
     LOCAL_RESULT_FILES,
     Counts,
     LabelCounts,
@@ -28,7 +29,7 @@ from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.supervisor import owner_notes, trial_notes
 
-METRICS_FILE, LABELS_FILE = "metrics.jsonl", "labels.jsonl"
+METRICS_FILE = "metrics.jsonl"
 
 
 def evaluate_locally(
@@ -101,7 +102,7 @@ def _save(
 def _save_labels(task: ParticipantTask, counts: LabelCounts) -> None:
     rows = [row._asdict() for row in LabelTable.from_counts(counts).list_rows()]
     line = {"round": task.round, "attempt": task.attempt, "labels": rows}
-    round_state.append(task, LABELS_FILE, json.dumps(line) + "\n")
+    round_state.append(task, LOCAL_LABELS_FILE, json.dumps(line) + "\n")
 
 
 def _check_scratch(task: ParticipantTask) -> None:

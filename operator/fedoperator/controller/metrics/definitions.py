@@ -64,7 +64,8 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
         "Participants that did not score the result (`missing_evaluators`) or have no update in it"
         " (`missing_updates`), and 1 if it is known to be `worse_than_initial` or was"
         " `not_compared` with an earlier best round. `truncated` is 1 if an evaluator scored"
-        " only a part of its adapter.",
+        " only a part of its adapter. `worse_for_evaluators` counts those whose own score is"
+        " worse than before training.",
         ("caveat",),
     ),
     "result_baseline_metric": MetricDefinition(

@@ -100,6 +100,7 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
         [
             element("p", verdict, class_=f"big verdict {finding.tone}"),
             paragraph(finding.text),
+            paragraph(gain_text.describe_constant(scores.constant)) if scores.constant else None,
             markup.table(key, caption, headers, rows) if rows else None,
             _render_repeats(outcome, participant),
         ]

@@ -78,7 +78,9 @@ def _convert(own: final_models.Figures) -> Measured:
         {escape.line(name): value for name, value in metrics.items()}
         for metrics in (own.initial, own.alone, own.together)
     )
-    return Measured(initial=initial, alone=alone, together=together, records=own.records)
+    return Measured(
+        initial=initial, alone=alone, together=together, records=own.records, constant=own.constant
+    )
 
 
 def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Outcome]:

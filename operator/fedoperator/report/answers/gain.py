@@ -9,7 +9,7 @@ from fedoperator.report.answers import result
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Raw
 from fedoperator.report.text import baselines_table, origin
-from fedoperator.verdicts import gain, gain_text
+from fedoperator.verdicts import gain_text
 from fedoperator.verdicts.gain import Gains, Verdict
 
 _TITLE = "Who gained over training alone?"
@@ -19,7 +19,7 @@ _MAX_ROWS = 8
 
 def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
     baselines = baselines_table.select(training, records)
-    gains = gain.judge_baselines(training.spec, baselines)
+    gains = baselines_table.judge(training, records)
     is_continued = bool(training.spec.model.earlier or training.spec.model.claim_name)
     meaning = _ALONE
     if is_continued:
@@ -31,12 +31,13 @@ def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
     if baselines is None or not gains.participants:
         headline, why = _explain_absence(training)
         return widgets.card(_TITLE, widgets.answer(headline, why), markup.note(meaning), key="gain")
+    notes = " ".join([*gain_text.list_notes(gains, _MAX_ROWS), meaning])
     headline = gain_text.summarize(gains, " over continuing alone" if is_continued else "")
     return widgets.card(
         _TITLE,
         widgets.answer(headline, _summarize(gains)),
         _render_table(gains, baselines.round),
-        markup.note(" ".join([*gain_text.list_notes(gains, _MAX_ROWS), meaning])),
+        markup.element("p", widgets.prose(notes), class_="note"),
         tone=gain_text.choose_tone(gains.participants.values()),
         key="gain",
     )

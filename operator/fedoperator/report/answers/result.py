@@ -91,6 +91,11 @@ def _compare(training: Training, scores: ModelScores, name: str) -> Iterator[tup
     status, totals = training.status, Totals.from_scores(scores)
     if (initial := find_initial(training, scores).get(name)) is not None:
         yield "Before training", Exact(initial)
+    if scores.constant is not None:
+        yield (
+            "Always the most common label",
+            markup.join(["accuracy ", Exact(scores.constant.share)]),
+        )
     spread = scores.spread.get(name)
     if spread is not None and spread.worst.value != spread.best.value:
         spread = direction.orient(spread, training.spec.less_is_better(name))

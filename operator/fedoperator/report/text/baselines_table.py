@@ -8,9 +8,9 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.rounds.scores import totals
 from fedoperator.rounds.scores.baselines import compare
-from fedoperator.verdicts import comparison, fine_tuned
+from fedoperator.verdicts import comparison, fine_tuned, gain
 from fedoperator.verdicts.fine_tuned import OwnScores
-from fedoperator.verdicts.result import find_headline
+from fedoperator.verdicts.result import find_headline, find_scores
 
 TERMINAL_ROWS = 20
 """Number of participants that a terminal lists by name."""
@@ -39,6 +39,15 @@ def select(training: Training, records: Sequence[FederatedRound] = ()) -> Baseli
     own = {record.spec.round: record for record in records if record.spec.round == number}
     completed = compare(training, own, number)
     return completed.select_round(number) if completed else None
+
+
+def judge(training: Training, records: Sequence[FederatedRound] = ()) -> gain.Gains:
+    """The verdicts on the model whose baselines `select` returns."""
+    baselines = select(training, records)
+    scores = find_headline(training, records)
+    if baselines and scores and scores.round != baselines.round:
+        scores = find_scores(training, baselines.round, records) if baselines.round else None
+    return gain.judge_baselines(training.spec, baselines, scores.constant if scores else None)
 
 
 def tabulate(

@@ -44,7 +44,7 @@ def format_verdict(gains: Gains, metric: str) -> list[str]:
     does not explain."""
     listed = gain_text.list_rows(gains, TERMINAL_ROWS)
     if not listed:
-        return []
+        return gain_text.format_lines(gains, TERMINAL_ROWS)
     shown = [
         (name, one)
         for name, one in listed

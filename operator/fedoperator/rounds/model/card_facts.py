@@ -21,7 +21,9 @@ def collect(
     metrics, totals = drop_memorization(scores.metrics), Totals.from_scores(scores)
     checked = memorization.count_checked(training, number)
     verdict = _list_choice_rows(training, number) + _list_verdict_rows(spec, scores)
-    if caveats := list_caveats(scores):
+    if scores.constant:
+        verdict.append(["Most common label", gain_text.describe_constant(scores.constant)])
+    if caveats := list_caveats(scores, is_public=True):
         verdict.append(["Caveat", "; ".join(caveats)])
     return TrainingFacts(
         name=training.name,
@@ -47,7 +49,7 @@ def _list_choice_rows(training: Training, number: int) -> list[list[str]]:
 
 
 def _list_verdict_rows(spec: TrainingSpec, scores: ModelScores) -> list[list[str]]:
-    gains = gain.judge_baselines(spec, scores.baselines)
+    gains = gain.judge_baselines(spec, scores.baselines, scores.constant)
     if gains.overall is None:
         return []
     rows = [[f"Verdict for {gain_text.ALL}", gain_text.describe(gains.overall)]]

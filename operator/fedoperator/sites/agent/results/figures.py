@@ -19,11 +19,12 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.outgoing_files import RECEIPT_LIMIT
+from fedoperator.sites.agent.results import label_tallies
 from fedoperator.sites.records import base_cache, nofollow, storage
 from fedoperator.sites.records.results.final_models import Figures, list_score_caveats
 from fedoperator.sites.records.results.history import Entry, FineTuning, Measurements
 from fedoperator.sites.records.results.lines import describe_shortfall
-from fedoperator.verdicts import comparison, gain_text
+from fedoperator.verdicts import comparison, constant_answer, gain_text
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
@@ -120,11 +121,27 @@ def _add_metrics(
         if claim is None and (total := _read_total(folder, task, home)):
             totals[digest] = total
         measured = measured.replace(sampled_from=totals)
+    if task.role is Role.EVALUATE:
+        constants = {key: one for key, one in measured.constants.items() if key != digest}
+        tallies = _read_tallies(folder, offer, home)
+        if constant_answer.is_complete(tallies, metrics, count):
+            constants[digest] = constant_answer.compare(tallies)
+        measured = measured.replace(constants=constants)
     if task.round == 0:
         measured = _add_count(measured.replace(initial=metrics), "initial", count)
         measured = _add_test_data(measured, "initial", test_data)
     measured = _add_test_data(measured, digest, test_data)
     return _add_count(measured.replace(evaluated=evaluated), digest, count)
+
+
+def _read_tallies(folder: RunDir, offer: Offer, home: str) -> constant_answer.Tallies:
+    """An evaluation's counts by label. There are none if a budget keeps them on a claim."""
+    if offer.task.budget is None:
+        file = storage.output_folder(folder, offer) / contract.COUNTS_FILE
+        return label_tallies.parse_counts(_read(folder.exchange, file, contract.COUNTS_SIZE_LIMIT))
+    scratch = folder.scratch(offer.task.participant)
+    text = _read(scratch, scratch / home / contract.LOCAL_LABELS_FILE, _PRIVATE_LIMIT)
+    return label_tallies.parse_lines(reversed(text.splitlines()), offer.task)
 
 
 def _read_total(folder: RunDir, task: ParticipantTask, home: str) -> int | None:
@@ -232,7 +249,13 @@ def _select_comparable(own: Measurements, digest: str, adapted: dict[str, float]
         rivals[model] = {}
         records.pop(model, None)
     together = own.evaluated.get(digest, {})
-    return Figures(**rivals, together=together, records=records, incomparable=incomparable)
+    return Figures(
+        **rivals,
+        together=together,
+        records=records,
+        incomparable=incomparable,
+        constant=own.constants.get(digest),
+    )
 
 
 def list_adapted(entry: Entry, digest: str) -> dict[str, FineTuning]:
@@ -287,6 +310,11 @@ def render_section(
         f"Verdict for {name}: {model_card.quote(gain_text.describe(found))}."
         for name, own in figures.items()
         if (found := own.judge(goal))
+    ]
+    notes += [
+        f"On the test records of {name}: {gain_text.describe_constant(own.constant)}"
+        for name, own in figures.items()
+        if own.constant
     ]
     if choice and entry.records:
         notes.append("These counts are from the site's last tasks, not from this model's round:")

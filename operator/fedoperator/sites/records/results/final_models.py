@@ -18,6 +18,7 @@ from fedoperator.common.files import open_regular
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.sites.records.results import lines
 from fedoperator.verdicts import gain, regression
+from fedoperator.verdicts.constant_answer import ConstantAnswer
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import TrainingFacts
@@ -56,7 +57,8 @@ class Origin(StatusModel):
 class Figures(StatusModel):
     """The metrics of four models on one participant's data, as the site measured them, and by
     model the number of test `records`, which results before 0.4.0 lack. The `incomparable` models
-    have none here, because the data may have changed between their test and that of `together`."""
+    have none here, because the data may have changed between their test and that of `together`.
+    `constant` is as in `Measured`, on these test records."""
 
     initial: dict[str, float] = Field(default_factory=dict)
     alone: dict[str, float] = Field(default_factory=dict)
@@ -64,9 +66,11 @@ class Figures(StatusModel):
     adapted: dict[str, float] = Field(default_factory=dict)
     records: dict[str, int] = Field(default_factory=dict)
     incomparable: list[str] = Field(default_factory=list)
+    constant: ConstantAnswer | None = None
 
     def judge(self, own: Criterion | None) -> gain.Gain | None:
-        return gain.judge(Measured(**self.model_dump(exclude={"adapted", "incomparable"})), own)
+        scores = self.model_dump(include={"initial", "alone", "together", "records"})
+        return gain.judge(Measured(**scores, constant=self.constant), own)
 
     def find_fall(self, own: Criterion | None) -> gain.Gain | None:
         """How the final model is behind the initial one by the main metric, if it is."""

@@ -10,6 +10,7 @@ from fedoperator.api.base import StatusModel
 from fedoperator.api.guarantee import Exposure
 from fedoperator.common.files import write_atomic
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
+from fedoperator.verdicts.constant_answer import ConstantAnswer
 from fedtrain.contract import RecordCounts
 
 FOLDER = "trainings"
@@ -40,6 +41,7 @@ class Measurements(StatusModel):
             Agents before 0.8.0 noted none.
         sampled_from: By digest, the number of training records, of which the check of memorization
             took a sample.
+        constants: By digest, how a classifier compares with the most common label.
         unread: Where an evaluation has left metrics that the agent could not read.
     """
 
@@ -49,6 +51,7 @@ class Measurements(StatusModel):
     records: dict[str, int] = Field(default_factory=dict)
     test_data: dict[str, str] = Field(default_factory=dict)
     sampled_from: dict[str, int] = Field(default_factory=dict)
+    constants: dict[str, ConstantAnswer] = Field(default_factory=dict)
     adapted: FineTuning | None = None
     unread: str | None = None
 
