@@ -166,9 +166,13 @@ def private(lab: Lab) -> Lab:
 
 def test_whoever_may_mount_the_scratch_claims_sees_the_private_scores(private: Lab) -> None:
     private.delete_claim("south-scratch")
-    for command, row in (("watch", "north - 0.61 0.82"), ("describe", "f1 north 0.61 0.82 0.93")):
-        assert "0.61" not in private.run(command, "triage", "--no-private-scores")
-        said = private.run(command, "triage")
+    for command, row in (
+        (["watch"], "north - 0.61 0.82"),
+        (["describe"], "north - 0.61 0.82"),
+        (["describe", "--all"], "f1 north 0.61 0.82 0.93"),
+    ):
+        assert "0.61" not in private.run(*command, "triage", "--no-private-scores")
+        said = private.run(*command, "triage")
         assert row in " ".join(said.split())
         assert "the claim south-scratch is gone" in said
     hint = said.partition("adapted model of north:")[2].splitlines()[0]

@@ -55,7 +55,7 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
     assert (north.model / "model.safetensors").exists()
     assert 0 < north.epsilon <= 8
     assert (south.adapted, south.model, list(south.errors)) == ({}, None, ["adapted"])
-    assert main.main(["describe", str(federation.out)]) == 0
+    assert main.main(["describe", str(federation.out), "--all"]) == 0
     described = capsys.readouterr().out
     rows = [line.split() for line in described.splitlines()]
     assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER", "ADAPTED", "EPSILON"] in rows

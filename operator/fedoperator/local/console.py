@@ -36,6 +36,7 @@ from fedoperator.rounds.status import blockers
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import (
+    by_label,
     comparison,
     coverage,
     gain,
@@ -44,7 +45,7 @@ from fedoperator.verdicts import (
     main_metric,
     memorization,
 )
-from fedoperator.verdicts.result import find_headline, find_result
+from fedoperator.verdicts.result import ModelScores, find_headline, find_result
 from fedtrain.contract import (
     ANSWERS_FOLDER,
     Role,
@@ -340,30 +341,59 @@ def format_success(training: Training, record: FederatedRound | None = None) -> 
 
 def format_result(
     training: Training,
-    exchange: Path,
+    exchange: Path | None,
     record: FederatedRound | None = None,
     own: Sequence[str] = (),
     places: Sequence[str] = (),
 ) -> str:
-    """The closing lines of a successful run: metrics, duration, model and baselines. `record`
-    is the result's round, which has the scores of each participant. `own` is from
-    `format_local_figures`, and `places` say where to find more."""
-    status, result = training.status, find_result(training)
-    summary = _join(
-        format_success(training, record), _format_elapsed(status.started_at, status.finished_at)
-    )
-    location = []
-    if result is not None:
-        path = format_path(exchange / result.model.path)
-        location += [f"model: {path}", f"digest: {result.model.digest}"]
+    """The lines with which `run` and `watch` end after a success: the model and its summary.
+
+    Args:
+        exchange: Where the exchange volume is on this machine, if the caller knows.
+        record: The result's round, which has the scores of each participant.
+        own: As for `format_summary`.
+        places: Lines that say where to find more.
+    """
+    status = training.status
+    elapsed = _format_elapsed(status.started_at, status.finished_at)
+    lines = [_join(format_success(training, record), elapsed)]
+    if (result := find_result(training)) is not None:
+        path = f"{result.model.path} on the exchange"
+        if exchange is not None:
+            path = format_path(exchange / result.model.path)
+        lines += map(escape.line, [f"model: {path}", f"digest: {result.model.digest}"])
     if training.spec.budget is not None and not own:
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
-        location.append(f"metrics and errors stay private; read them in {files}")
-    scores = scores_table.format_lines(scores_table.tabulate(training, [record]))
-    baselines = own or format_closing(training, [record] if record else [])
-    caveats = guarantee.judge_training(training).explain()
-    repeats = memorization.format_lines(training, record)
-    return "\n".join([summary, *location, *places, *baselines, *scores, *caveats, *repeats])
+        lines.append(f"metrics and errors stay private; read them in {files}")
+    lines += places
+    lines += format_summary(training, [record] if record else [], own)
+    lines += guarantee.judge_training(training).explain()
+    return "\n".join(lines)
+
+
+def format_summary(
+    training: Training,
+    records: Sequence[FederatedRound],
+    own: Sequence[str] = (),
+    *,
+    show_all: bool = False,
+) -> list[str]:
+    """The closing summary of `run`, `watch` and `describe`: who gained, and what the totals hide.
+
+    Args:
+        own: The lines for the scores that a privacy budget keeps with the participants.
+        show_all: Whether the tables have all metrics instead of the main one.
+    """
+    lines = list(own)
+    if not own or training.spec.evaluator is not None:  # whose scores are not private
+        format_table = format_baselines if show_all else format_closing
+        lines += format_table(training, records)
+    lines += scores_table.format_lines(training, records, show_all=show_all)
+    scores = find_headline(training, records) or ModelScores(round=0)
+    if untested := by_label.describe_untested(scores.label_scores):
+        lines += ["", escape.line(f"warning: {untested}")]
+    record = next((one for one in records if one.spec.round == scores.round), None)
+    return [*lines, *memorization.format_lines(training, record)]
 
 
 def format_path(path: Path) -> str:
@@ -418,7 +448,7 @@ def format_hints(training: Training, name: str) -> list[str]:
         command = f"fedtrain export {name} OUT --adapted PARTICIPANT"
         hints.append(escape.line(f"a fine-tuned model: {command}"))
     if training.spec.baselines or training.spec.fine_tune is not None:
-        hints.append(escape.line(f"all metrics and models: fedtrain describe {name}"))
+        hints.append(escape.line(f"all metrics and models: fedtrain describe {name} --all"))
     return hints
 
 

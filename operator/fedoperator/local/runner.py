@@ -53,7 +53,6 @@ from fedoperator.runtime.gateway.gateway_process import GatewayAddress, GatewayP
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.runtime.signals import Signals
-from fedoperator.verdicts import by_label
 from fedoperator.verdicts.result import find_result
 from fedtrain.contract import OUTPUT_RECEIPT_FILE, Role
 
@@ -449,9 +448,6 @@ class Runner:
                 places.append(_describe_output(training, volume / status.output.path))
             places += console.format_hints(training, shlex.quote(console.format_path(folder.root)))
             result = console.format_result(training, folder.exchange, record, own, places)
-            label_scores = delivered.label_scores if delivered else None
-            if untested := by_label.describe_untested(label_scores):
-                self._console.warn(f"warning: {untested}")
             self._console.print_result(result)
             return 0
         if status.phase == "Failed":

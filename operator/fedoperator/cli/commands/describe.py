@@ -22,7 +22,6 @@ from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.common import escape
 from fedoperator.common.formatting import (
-    align_columns,
     format_score,
     format_seconds,
     join_first,
@@ -30,7 +29,7 @@ from fedoperator.common.formatting import (
 )
 from fedoperator.local import console
 from fedoperator.report.answers import next_steps
-from fedoperator.report.text import activity, result_text, scores_table, waiting_text
+from fedoperator.report.text import activity, result_text, waiting_text
 from fedoperator.report.text.sites_table import SiteView
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.privacy import abandonment, privacy_budget
@@ -44,7 +43,6 @@ from fedoperator.verdicts import (
     by_label,
     direction,
     guarantee,
-    memorization,
     result,
     waiting,
 )
@@ -113,15 +111,15 @@ def run(options: argparse.Namespace) -> int:
         print_section(activity.HEADERS, [row.cells for row in view.rows])
         if view.more:
             print(f"and {view.more} more")
+    own = private_scores.format_scores(found, training, options, is_short=not options.all)
+    for line in console.format_summary(training, records, own, show_all=options.all):
+        print(line)
+    if (own or training.status.baselines) and not options.all:
+        print("\n--all compares all metrics and models.")
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
     _print_rounds(training, shown, show_all=options.all)
-    _print_baselines(training, records, found, options)
-    _print_scores(training, records, show_all=options.all)
     scores = result.find_headline(training, records) or result.ModelScores(round=0)
     _print_labels(training, scores, show_all=options.all)
-    evaluated = (r for r in records if r.spec.round == scores.round)
-    for line in memorization.format_lines(training, next(evaluated, None)):
-        print(line)
     _print_sites(sites, show_all=options.all)
     lost = [*list_dropouts(shown), *list_failed_evaluations(shown)]
     print_section(("round", "missing", "reason", "message"), lost)
@@ -164,22 +162,6 @@ def _print_rounds(training: Training, records: Sequence[FederatedRound], *, show
     metric_columns.print_notes(names, records)
 
 
-def _print_scores(training: Training, records: Sequence[FederatedRound], *, show_all: bool) -> None:
-    """Each participant's scores with `rounds: 0`; if they don't fit, only the main ones."""
-    limit = len(training.spec.participants) if show_all else _MAX_SITES
-    found = scores_table.tabulate(training, records)
-    if found is None:
-        return
-    if show_all or max(map(len, align_columns(found.headers, found.rows))) <= table.WIDTH:
-        lines = scores_table.format_lines(found, limit)
-    else:
-        names = metric_columns.choose(training, records, show_all=False)
-        narrow = scores_table.tabulate(training, records, names)
-        lines = [*scores_table.format_lines(narrow, limit), "--all shows more metrics."]
-    for line in lines:
-        print(line)
-
-
 def _print_labels(training: Training, model: result.ModelScores, *, show_all: bool) -> None:
     if (scores := model.label_scores) is None:
         return
@@ -205,21 +187,6 @@ def _print_sites(sites: Sequence[SiteView], *, show_all: bool) -> None:
     print_sites(ranked[:limit], datetime.now(UTC), of_one_training=True, fit=not show_all)
     if len(sites) > limit:
         print(f"and {len(sites) - limit} more sites, which --all shows")
-
-
-def _print_baselines(
-    training: Training,
-    records: Sequence[FederatedRound],
-    source: training_reader.Source,
-    options: argparse.Namespace,
-) -> None:
-    """Print all scores, of which `fedtrain run` ends with one."""
-    if own := private_scores.format_scores(source, training, options):
-        print("\n".join(own))
-        if training.spec.evaluator is None:  # whose scores are not private
-            return
-    for line in console.format_baselines(training, records):
-        print(line)
 
 
 def summarize(

@@ -8,9 +8,12 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_score
+from fedoperator.verdicts import main_metric
 from fedtrain.contract import drop_memorization
 
 TITLE = "Scores by participant"
+_MAX_ROWS = 20
+_MAX_WIDTH = 120
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,8 +50,24 @@ def tabulate(
     return ScoresTable(headers=("participant", "samples", *names), rows=rows, notes=notes)
 
 
-def format_lines(table: ScoresTable | None, limit: int = 20) -> list[str]:
-    """The table for a terminal, with up to `limit` rows and as many notes."""
+def format_lines(
+    training: Training, records: Sequence[FederatedRound], *, show_all: bool
+) -> list[str]:
+    """The table for a terminal, with only the main metrics if it would be too wide."""
+    table = tabulate(training, records)
+    if table is None:
+        return []
+    if show_all:
+        return _format_table(table, len(table.rows) + len(table.notes))
+    if max(map(len, align_columns(table.headers, table.rows))) <= _MAX_WIDTH:
+        return _format_table(table, _MAX_ROWS)
+    ranked = main_metric.rank([record.status.metrics for record in records], training.spec)
+    narrow = tabulate(training, records, main_metric.select_main_and_loss(ranked))
+    return [*_format_table(narrow, _MAX_ROWS), "`fedtrain describe --all` shows more metrics."]
+
+
+def _format_table(table: ScoresTable | None, limit: int) -> list[str]:
+    """Up to `limit` rows, and as many notes."""
     if table is None or not (table.rows or table.notes):
         return []
     lines = align_columns(table.headers, table.rows[:limit]) if table.rows else []

@@ -5,19 +5,19 @@ import shlex
 import time
 from dataclasses import replace
 
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.cli import hints, parsing, private_scores
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import training_reader
 from fedoperator.local import console
-from fedoperator.verdicts import memorization
 
 _POLL_INTERVAL = 0.5
 DESCRIPTION = """\
 Follow a training until it ends, printing completed rounds, phase changes, changes at its sites
 and anything that blocks it. On a terminal, you also get a bar for each participant, and in a pipe a
-line at least every 10 seconds. With baselines, it ends with the same table as `fedtrain run`."""
+line at least every 10 seconds. It ends with the same summary as `fedtrain run`."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -43,13 +43,11 @@ def run(options: argparse.Namespace) -> int:
     found, output = training_reader.resolve(options.name, options), console.create(quiet=False)
     name = shlex.quote(options.name) + hints.format_cluster_flags(options)
 
-    def format_end(training: Training) -> list[str]:
+    def format_end(training: Training, record: FederatedRound | None) -> str:
         with output.waiting("reading the participants' scores"):
             own = private_scores.format_scores(found, training, options, is_short=True)
-        hint = console.format_hints(training, name)
-        repeats = memorization.format_lines(training, None)
-        records = training_reader.read_result_round(found, training)
-        return [*hint, *(own or console.format_closing(training, records)), *repeats]
+        places = console.format_hints(training, name)
+        return console.format_result(training, None, record, own, places)
 
     try:
         with output.waiting():  # a cluster may send no change for minutes

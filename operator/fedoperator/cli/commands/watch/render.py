@@ -6,12 +6,9 @@ from collections.abc import Callable, Sequence
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
-from fedoperator.common import escape
 from fedoperator.local import console
 from fedoperator.local.console import Console
-from fedoperator.report.text import scores_table
 from fedoperator.report.text.sites_table import SiteView
-from fedoperator.verdicts import guarantee
 from fedoperator.verdicts.result import find_result
 
 _MAX_EARLIER_ROUNDS = 10
@@ -19,17 +16,20 @@ _MAX_EARLIER_ROUNDS = 10
 _ROUTINE_PHASES = frozenset({"Training", "Aggregating", "Evaluating", "Personalizing", "Exporting"})
 """Phases that every round goes through, for which `fedtrain watch` prints no line."""
 
+FormatEnd = Callable[[Training, FederatedRound | None], str]
+"""Returns the closing lines of a training that has succeeded, given the round of its result."""
+
 
 class ProgressPrinter:
     """Prints a training's changes. `get_round` looks up a FederatedRound by its number,
-    `print_sites` returns the sites, and `format_end` the closing table."""
+    `print_sites` returns the sites, and `format_end` the closing lines."""
 
     def __init__(
         self,
         output: Console,
         get_round: Callable[[Training, int], FederatedRound | None],
         print_sites: Callable[[Training], Sequence[SiteView]] = lambda _: (),
-        format_end: Callable[[Training], list[str]] = console.format_closing,
+        format_end: FormatEnd = lambda training, rnd: console.format_result(training, None, rnd),
     ) -> None:
         self._format_end = format_end
         self._print_sites = print_sites
@@ -82,19 +82,7 @@ class ProgressPrinter:
         elif status.phase == "Succeeded":
             result = find_result(training)
             record = self._get_round(training, result.round) if result else None
-            self._console.print_result(console.format_success(training, record))
-            if result is not None:
-                model = result.model
-                for line in (f"model: {model.path} on the exchange", f"digest: {model.digest}"):
-                    self._console.print_result(escape.line(line))
-            if training.spec.only_evaluates:
-                scores = scores_table.tabulate(training, [record])
-                for line in scores_table.format_lines(scores):
-                    self._console.print_result(line)
-            for line in self._format_end(training):
-                self._console.print_result(line)
-            for line in guarantee.judge_training(training).explain():
-                self._console.print_result(line)
+            self._console.print_result(self._format_end(training, record))
         elif status.phase == "Suspended":
             self._console.info(f"Suspended: {status.message}")
         elif not first:

@@ -1,10 +1,10 @@
 """Watches a training on a cluster, surviving lost connections and expired watches."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from fedoperator.api.training import Training
-from fedoperator.cli.commands.watch.render import ProgressPrinter
+from fedoperator.cli.commands.watch.render import FormatEnd, ProgressPrinter
 from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import kube
 from fedoperator.client.training_reader import ClusterSource, TrainingNotFoundError
@@ -25,7 +25,7 @@ _MAX_DELAY = 30.0
 def run(
     found: ClusterSource,
     output: Console,
-    format_end: Callable[[Training], list[str]],
+    format_end: FormatEnd,
     *,
     wait: bool,
 ) -> int:
