@@ -6,17 +6,22 @@ from pathlib import Path
 from typing import Literal
 
 from fedoperator.api.base import GlobalModel
+from fedoperator.api.participant import Participant
 from fedoperator.api.training import Training
 from fedoperator.cli import private_scores, sdk
-from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
+from fedoperator.client.training_reader import ClusterSource, LocalSource, Source, read_result_round
 from fedoperator.common.errors import UsageError
+from fedoperator.common.formatting import join_first
 from fedoperator.resources import volumes
 from fedoperator.runtime import local_figures
-from fedoperator.verdicts import result
+from fedoperator.verdicts import fine_tuned, result
 from fedoperator.verdicts.caveats import list_caveats
+from fedtrain import contract
 
 RoundChoice = int | Literal["best"] | None
 """The value of --round, which is None for the training's result."""
+
+SITE_HINT = "a site has its fine-tuned models in results/*.adapted/, or on its scratch claim"
 
 _KEEP_HINT = "spec.keep.last and spec.keep.best set which models are kept"
 
@@ -55,29 +60,61 @@ def locate_model(found: Source, training: Training, model: GlobalModel) -> Store
 
 
 def locate_adapted(found: Source, name: str, image: str | None) -> StoredModel:
-    """The model that a participant has fine-tuned under a privacy budget. Raises UsageError."""
+    """The model that a participant has fine-tuned, on its scratch volume. Raises UsageError."""
     training = found.get_training()
     spec, owner = training.spec, training.spec.participant(name)
-    if owner is None or owner.scratch is None:
-        raise UsageError(f"--adapted: {name} is not a participant with a scratch claim here")
-    if (
-        spec.budget is None
-        or spec.fine_tune is None
-        or training.without_output().status.phase != "Succeeded"
-    ):
-        needed = "has succeeded with privacy.budget and personalization.fineTune"
+    if owner is None or owner not in spec.participants:
+        names = join_first([one.name for one in spec.participants], 10)
+        raise UsageError(f"--adapted: {name} is not a participant; choose one of {names}")
+    if spec.fine_tune is None or training.without_output().status.phase != "Succeeded":
+        needed = "has succeeded with personalization.fineTune"
         raise UsageError(f"--adapted needs a training that {needed}; omit the flag")
+    root = contract.training_folder(training.name, training.uid)
+    # Without --listen, `fedtrain run` also runs the participants of sites.
+    ran_here = isinstance(found, LocalSource) and (found.folder.scratch(name) / root).is_dir()
+    if owner.site is not None and not ran_here:
+        raise UsageError(f"--adapted: the model of {name} stays at {owner.site}; {SITE_HINT}")
     if isinstance(found, LocalSource):
-        own = local_figures.read_figures(found.folder.root).get(name)
-    else:
-        assert isinstance(found, ClusterSource)
-        own = private_scores.read_figures(found, training, [owner], image)[name]
-    if own is None or own.model is None:
-        raise UsageError(f"--adapted: {name} has no adapted model; see `fedtrain describe`")
-    if isinstance(found, LocalSource):
-        return StoredModel(folder=str(own.model))
-    root, _, folder = own.model.as_posix().partition("/")
-    return StoredModel(folder=folder, claim=owner.scratch.claim_name, root=root)
+        folder = found.folder.scratch(name) / root / _find_adapted(found, training, owner, image)
+        _check_adapted(folder)
+        return StoredModel(folder=str(folder))
+    if owner.scratch is None:
+        raise UsageError(
+            f"--adapted: {name} has no scratch claim, so its model was deleted with its pod; "
+            "set scratch in the next training"
+        )
+    path = _find_adapted(found, training, owner, image)
+    return StoredModel(folder=path, claim=owner.scratch.claim_name, root=root)
+
+
+def _find_adapted(found: Source, training: Training, owner: Participant, image: str | None) -> str:
+    """The fine-tuned model's path below the training's folder. Raises UsageError."""
+    name = owner.name
+    parent = f"{name}/{contract.PERSONAL_FOLDER}"
+    if training.spec.budget is not None:  # only the participant knows whether it has succeeded
+        if isinstance(found, LocalSource):
+            own = local_figures.read_figures(found.folder.root).get(name)
+        else:
+            assert isinstance(found, ClusterSource)
+            own = private_scores.read_figures(found, training, [owner], image)[name]
+        if own is not None and own.model is not None:
+            return f"{parent}/{own.model.name}"
+    elif record := fine_tuned.find_round(training, read_result_round(found, training)):
+        for task in record.status.personalization:
+            if task.name == name and task.state == "Reported":
+                return f"{parent}/{record.spec.round}-{task.attempt}"
+    raise UsageError(f"--adapted: {name} has no adapted model; see `fedtrain describe`")
+
+
+def _check_adapted(folder: Path) -> None:
+    tensors = folder / contract.MODEL_FILE
+    if not folder.is_dir():
+        raise UsageError(f"--adapted: the model is no longer in {folder}")
+    if not (folder / contract.MANIFEST_FILE).exists():
+        raise UsageError(
+            "--adapted: the script gave no files with its model, so there is nothing to convert; "
+            f"load {tensors} with load_state_dict"
+        )
 
 
 def fetch_model(found: Source, model: StoredModel, out: Path, image: str | None) -> int:

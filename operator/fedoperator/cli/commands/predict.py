@@ -81,7 +81,7 @@ def add_parser(commands: parsing.Commands) -> None:
     add(
         "--adapted",
         metavar="PARTICIPANT",
-        help="use the model that this participant has fine-tuned for itself under a privacy budget",
+        help="use the model that this participant has fine-tuned for itself",
     )
     add(
         "--base",

@@ -1,6 +1,7 @@
 """Collects what a model card says about a training; `fedtrain.cards` writes the card."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from fedoperator.api.label_scores import LabelScores
 from fedoperator.api.round import FederatedRound
@@ -9,14 +10,20 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import ModelScores, find_scores
-from fedtrain.contract import CHECKED_PARTICIPANTS, LabelSection, TrainingFacts, drop_memorization
+from fedtrain.contract import (
+    CHECKED_PARTICIPANTS,
+    NO_PRIVACY,
+    LabelSection,
+    TrainingFacts,
+    drop_memorization,
+)
 
 
 def collect(
     training: Training, number: int, rounds: Iterable[FederatedRound] = ()
 ) -> TrainingFacts:
     """The facts for the global model of the round `number`. For `rounds`, see `find_scores`."""
-    spec, status = training.spec, training.status
+    spec = training.spec
     scores = find_scores(training, number, rounds)
     metrics, totals = drop_memorization(scores.metrics), Totals.from_scores(scores)
     checked = memorization.count_checked(training, number)
@@ -25,18 +32,31 @@ def collect(
         verdict.append(["Most common label", gain_text.describe_constant(scores.constant)])
     if caveats := list_caveats(scores, is_public=True):
         verdict.append(["Caveat", "; ".join(caveats)])
-    return TrainingFacts(
-        name=training.name,
+    return replace(
+        _collect_settings(training),
         privacy=guarantee.describe_record(training),
         metrics=metrics | ({CHECKED_PARTICIPANTS: checked} if checked else {}),
         bases={name: totals.describe(name) for name in metrics},
+        verdict=verdict,
+        labels=_tabulate(scores.label_scores) if scores.label_scores else None,
+    )
+
+
+def collect_adapted(training: Training) -> TrainingFacts:
+    """The facts for a fine-tuned model, which has neither the shared one's scores nor its
+    guarantee."""
+    return replace(_collect_settings(training), privacy=NO_PRIVACY)
+
+
+def _collect_settings(training: Training) -> TrainingFacts:
+    spec, status = training.spec, training.status
+    return TrainingFacts(
+        name=training.name,
         hub=status.base.hub if status.base else None,
         commit=status.base.commit if status.base else None,
         system_prompt=spec.recipe.system_prompt if spec.recipe else None,
         settings=spec.recipe.describe_options() if spec.recipe else None,
         participants=sorted(spec.by_name),
-        verdict=verdict,
-        labels=_tabulate(scores.label_scores) if scores.label_scores else None,
     )
 
 

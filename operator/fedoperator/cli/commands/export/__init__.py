@@ -25,6 +25,7 @@ from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.results import final_models
+from fedoperator.verdicts import fine_tuned
 from fedoperator.verdicts.result import describe_unranked, find_scores
 from fedtrain.cards import model_card, recipe_file
 from fedtrain.common import installation
@@ -128,8 +129,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--adapted",
         metavar="PARTICIPANT",
-        help="export the model that this participant has fine-tuned for itself under a privacy "
-        "budget, from its scratch volume; epsilon does not cover it",
+        help="export the model that this participant has fine-tuned for itself, from its scratch "
+        "volume; no privacy budget covers it",
     )
 
 
@@ -147,9 +148,10 @@ def run(options: argparse.Namespace, use: Use | None = None) -> int:
     if training_reader.is_run_dir(options.folder):
         source = training_reader.resolve(options.folder, options)
         return export_training(source, options, choice, use)
-    if options.adapted is not None or choice is not None:
-        flag = "--round" if options.adapted is None else "--adapted"
-        raise UsageError(f"{flag}: {given} is not a run directory; omit the flag")
+    if options.adapted is not None:
+        raise UsageError(f"--adapted: {given} is not a run directory; {model_download.SITE_HINT}")
+    if choice is not None:
+        raise UsageError(f"--round: {given} is not a run directory; omit the flag")
     if (found := final_models.find_result(given)) is not None:
         return use(_locate_result(found, options), options)
     folder = model_folder(given)
@@ -178,6 +180,8 @@ def export_training(
             print(escape.line(note), file=sys.stderr)
     elif choice is None:
         model = model_download.locate_adapted(found, options.adapted, options.image)
+        for note in fine_tuned.list_caveats(training.spec):
+            print(note, file=sys.stderr)
     else:
         raise UsageError("--round: only the last model is adapted; omit --round or --adapted")
     # The training's metrics and guarantee are not those of an adapted model.
@@ -277,6 +281,8 @@ def export(model: Located, options: argparse.Namespace) -> int:
 
 
 def _collect_facts(model: Located) -> TrainingFacts | None:
+    if model.origin is None and model.training is not None:
+        return card_facts.collect_adapted(model.training)
     if not isinstance(model.origin, Training):
         return model.origin.to_facts() if model.origin else None
     manifest = json.loads((model.folder / MANIFEST_FILE).read_text(encoding="utf-8"))
