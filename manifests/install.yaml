@@ -11052,7 +11052,7 @@ spec:
                   properties:
                     type:
                       description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
-                        Reconciling, OutputWarning or AcceleratorWarning.'
+                        Reconciling, OutputWarning, WeightWarning or AcceleratorWarning.'
                       maxLength: 253
                       minLength: 1
                       title: text

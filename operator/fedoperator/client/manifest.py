@@ -13,10 +13,12 @@ from fedoperator.api import (
     API_VERSION,
     accelerator_warning,
     consent,
+    fine_tuning_warnings,
     rank_warnings,
     round,
     score_warnings,
     site,
+    strategy_warning,
 )
 from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import resources, validate
@@ -235,11 +237,8 @@ def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> 
     if not is_site(document):
         spec = TrainingSpec.model_validate(cluster_fields.fill_in(document, sized=False)["spec"])
         yield from map(str, _check_resources(spec))
-        if unused := accelerator_warning.find_warning(spec):
-            yield unused
         yield from rank_warnings.list_warnings(spec)
-        yield from direction.list_warnings(spec)
-        yield from score_warnings.find_warnings(spec)
+        yield from list_spec_warnings(spec)
         yield from _warn_of_reshuffling(spec)
     site_names = [name_of(one) for one in found if is_site(one)]
     participants = () if is_site(document) else document["spec"]["participants"]
@@ -247,6 +246,19 @@ def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> 
         if name is not None and name not in site_names:
             remedy = "`fedtrain run --listen` needs it, but a cluster may already have it"
             yield f"the file has no FederatedSite {name}; {remedy}"
+
+
+def list_spec_warnings(spec: TrainingSpec) -> list[str]:
+    """The warnings that both `validate` and `apply` print."""
+    warnings = [
+        strategy_warning.find_warning(spec),
+        accelerator_warning.find_warning(spec),
+        *direction.list_warnings(spec),
+        *score_warnings.find_warnings(spec),
+        fine_tuning_warnings.warn_of_lost_models(spec),
+        fine_tuning_warnings.warn_of_many_epochs(spec),
+    ]
+    return [warning for warning in warnings if warning]
 
 
 def _warn_of_reshuffling(spec: TrainingSpec) -> Iterator[str]:

@@ -46,6 +46,7 @@ class StrategyInfo:
         averages: it publishes the plain weighted mean, without a server step.
         coordinatewise: it sorts the values of each coordinate instead of forming a weighted sum.
         pairwise: it needs the inner products between all updates.
+        keeps_weights: it weights the updates, although it is pairwise.
         normalizes: it divides each update by the length of its participant's steps.
         control_variates: each participant corrects its gradients with a variate that it stores.
     """
@@ -56,8 +57,14 @@ class StrategyInfo:
     averages: bool = False
     coordinatewise: bool = False
     pairwise: bool = False
+    keeps_weights: bool = False
     normalizes: bool = False
     control_variates: bool = False
+
+    @property
+    def uses_weights(self) -> bool:
+        """Whether spec.weight affects the model. Most robust strategies ignore it."""
+        return self.keeps_weights or not (self.coordinatewise or self.pairwise)
 
     @property
     def counts_steps(self) -> bool:
@@ -102,7 +109,9 @@ STRATEGIES: Mapping[str, StrategyInfo] = {
     "Bulyan": StrategyInfo(
         {"byzantine": 1}, minimum=(4, "byzantine", 3), coordinatewise=True, pairwise=True
     ),
-    "GeometricMedian": StrategyInfo({"iterations": 100, "epsilon": 1e-6}, pairwise=True),
+    "GeometricMedian": StrategyInfo(
+        {"iterations": 100, "epsilon": 1e-6}, pairwise=True, keeps_weights=True
+    ),
     "CenteredClipping": StrategyInfo({"radius": 10.0, "iterations": 1}, ("center",), pairwise=True),
 }
 

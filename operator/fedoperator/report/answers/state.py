@@ -13,7 +13,7 @@ from fedoperator.report.html.markup import Cell, Raw, element
 from fedoperator.report.html.widgets import Tone
 from fedoperator.report.text import activity, result_text
 from fedoperator.rounds.privacy import readiness
-from fedoperator.rounds.status import conditions, round_warnings
+from fedoperator.rounds.status import conditions, round_warnings, weight_warning
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, has_result
 
@@ -206,6 +206,8 @@ def _list_warnings(figures: ReportData) -> Iterator[str]:
     status = figures.training.status
     if status.unconfirmed_target and status.phase != "Succeeded":  # then the message has it
         yield status.unconfirmed_target
+    if unequal := weight_warning.get_message(status):
+        yield unequal
     if (published := round_warnings.find_newest(figures.trained)) is not None:
         for _, message in round_warnings.detect(published.status):
             yield f"round {published.spec.round}: {message}"

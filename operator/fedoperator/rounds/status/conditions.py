@@ -11,6 +11,7 @@ from fedoperator.api.status import Phase, TrainingStatus
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.output import output_check
+from fedoperator.rounds.status import weight_warning
 from fedoperator.rounds.status.training_phase import SUSPENDED
 
 
@@ -20,7 +21,11 @@ def set_phase(
     """The status in this phase, with its conditions, as of the current spec."""
     status = status.replace(conditions=context.training.status.conditions)
     status = _set_phase(status, context.training.generation, phase, problem, context.now)
-    return _warn_of_accelerators(context, status)
+    status = _warn_of_accelerators(context, status)
+    if (kept := weight_warning.get_condition(context.training.status)) is not None:
+        kept = kept.replace(observed_generation=context.training.generation)
+        status = status.replace(conditions=[*status.conditions, kept])
+    return status
 
 
 def _warn_of_accelerators(context: Context, status: TrainingStatus) -> TrainingStatus:
@@ -53,7 +58,7 @@ def set_halted(
         if problem.reason != "InvalidSpec":  # `decide` must still see a valid spec as new
             new = new.replace(observed_generation=old.observed_generation)
     named = [c.replace(reason=problem.reason) if c.type == "Blocked" else c for c in new.conditions]
-    kept = (accelerator_warning.CONDITION, output_check.CONDITION)
+    kept = (accelerator_warning.CONDITION, weight_warning.CONDITION, output_check.CONDITION)
     warnings = [c for c in old.conditions if c.type in kept]
     return new.replace(conditions=named + warnings, activity=None)
 

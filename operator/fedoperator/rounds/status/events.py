@@ -3,7 +3,13 @@
 import difflib
 from collections.abc import Iterator, Sequence
 
-from fedoperator.api import accelerator_warning, rank_warnings, score_warnings
+from fedoperator.api import (
+    accelerator_warning,
+    fine_tuning_warnings,
+    rank_warnings,
+    score_warnings,
+    strategy_warning,
+)
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import NOT_FINITE
@@ -18,7 +24,7 @@ from fedoperator.rounds.participants import absence, quarantine
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation, scoring, target, totals
-from fedoperator.rounds.status import output_status, round_warnings
+from fedoperator.rounds.status import output_status, round_warnings, weight_warning
 from fedoperator.verdicts import coverage, direction, result
 from fedtrain.contract import count_alone_rounds
 
@@ -35,12 +41,7 @@ def build_events(
 ) -> tuple[Event, ...]:
     found: list[Event] = []
     if after.observed_generation != before.observed_generation:
-        if unused := accelerator_warning.find_warning(spec):
-            found.append(Event(reason=accelerator_warning.REASON, message=unused, warning=True))
-        for text in rank_warnings.list_warnings(spec)[:_MAX_RANK_WARNINGS]:
-            found.append(Event(reason=rank_warnings.REASON, message=text, warning=True))
-        for text in score_warnings.find_warnings(spec):
-            found.append(Event(reason=score_warnings.REASON, message=text, warning=True))
+        found.extend(_spec_events(spec))
     found.extend(_direction_events(spec, before, after))
     found.extend(queueing.list_events(spec, before, after))
     found.extend(output_status.list_events(before, after))
@@ -63,6 +64,7 @@ def build_events(
             more = len(rnd.spec.invited) - 10
             text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
             found.append(Event(reason="RoundStarted", message=text))
+    found.extend(weight_warning.list_events(before, after))
     found.extend(_result_events(spec, before, after))
     if not before.metrics:
         found.extend(_unweighted_events(spec, rounds_before, rounds_after))
@@ -101,6 +103,20 @@ def build_late_edit_event(name: str, status: TrainingStatus) -> Event:
         f"spec.history have no effect; to train more, {remedy}"
     )
     return Event(reason="EditIgnored", message=message, warning=True)
+
+
+def _spec_events(spec: TrainingSpec) -> Iterator[Event]:
+    """The warnings about a new or edited spec."""
+    if unused := accelerator_warning.find_warning(spec):
+        yield Event(reason=accelerator_warning.REASON, message=unused, warning=True)
+    for text in rank_warnings.list_warnings(spec)[:_MAX_RANK_WARNINGS]:
+        yield Event(reason=rank_warnings.REASON, message=text, warning=True)
+    for text in score_warnings.find_warnings(spec):
+        yield Event(reason=score_warnings.REASON, message=text, warning=True)
+    if unusable := strategy_warning.find_warning(spec):
+        yield Event(reason=strategy_warning.REASON, message=unusable, warning=True)
+    if excess := fine_tuning_warnings.warn_of_many_epochs(spec):
+        yield Event(reason=fine_tuning_warnings.MANY_EPOCHS, message=excess, warning=True)
 
 
 def _direction_events(

@@ -12,7 +12,13 @@ from fedoperator.rounds.jobs import queueing
 from fedoperator.rounds.model import model_fetch
 from fedoperator.rounds.participants import contributions, quarantine
 from fedoperator.rounds.privacy import guarantee_status, privacy_budget
-from fedoperator.rounds.status import conditions, result_fields, status_fields, training_phase
+from fedoperator.rounds.status import (
+    conditions,
+    result_fields,
+    status_fields,
+    training_phase,
+    weight_warning,
+)
 
 
 def build(context: Context, rounds: Rounds) -> TrainingStatus:
@@ -50,6 +56,7 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         epsilon=privacy_budget.format_spent(spec, current) or old.epsilon,
         guarantee=guarantee_status.build(context, rounds.values()),
     )
+    new = weight_warning.add_condition(context, new, rounds)
     return new.replace(result_score=result_fields.format_column(training.replace(status=new)))
 
 

@@ -7,13 +7,11 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from fedoperator.api import accelerator_warning, score_warnings
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import parsing
 from fedoperator.client import manifest
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.verdicts import direction
 
 if TYPE_CHECKING:
     from fedoperator.client.kube import KubeClient
@@ -123,10 +121,7 @@ def run(options: argparse.Namespace) -> int:
         where = f"{options.file}: metadata.namespace is {namespace}, but -n is {options.namespace}"
         raise UsageError(f"{where}; remove one of them")
     spec = TrainingSpec.model_validate(given.training["spec"])
-    warnings = [*direction.list_warnings(spec), *score_warnings.find_warnings(spec)]
-    if unused := accelerator_warning.find_warning(spec):
-        warnings.append(unused)
-    for warning in warnings:
+    for warning in manifest.list_spec_warnings(spec):
         print(escape.line(f"{options.file}: {warning}"), file=sys.stderr)
     server = KubeClient(options.namespace or namespace, options.kubeconfig, options.context)
     if options.claim or options.secret:
