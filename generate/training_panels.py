@@ -153,8 +153,9 @@ TRAINING: Mapping[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Caveats of the result",
-            "How many did not score it or have no update in it, and whether it is worse than the "
-            "initial model. `fedtrain describe` has the names.",
+            "How many did not score it or have no update in it, whether it is worse than the "
+            "initial model, how many labels nobody has tested, and at how many participants one "
+            "can guess which records it was trained on. `fedtrain describe` has the names.",
             {or_none(CAVEATS, "caveat", "None known"): "{{caveat}}"},
             kind="stat",
             width=24,

@@ -2024,7 +2024,7 @@ data:
         }
        ],
        "title": "Caveats of the result",
-       "description": "How many did not score it or have no update in it, and whether it is worse than the initial model. `fedtrain describe` has the names.",
+       "description": "How many did not score it or have no update in it, whether it is worse than the initial model, how many labels nobody has tested, and at how many participants one can guess which records it was trained on. `fedtrain describe` has the names.",
        "datasource": {
         "type": "prometheus",
         "uid": "${datasource}"
@@ -10053,6 +10053,31 @@ spec:
                     maxLength: 2048
                     title: text
                     type: string
+                  membershipRisk:
+                    description: What the mean AUC of evaluation.memorization can hide.
+                    properties:
+                      participants:
+                        description: Number of participants whose AUC is clearly above chance, unless
+                          their check is unfit.
+                        type: integer
+                      worst:
+                        description: The one of them with the highest AUC.
+                        properties:
+                          name:
+                            description: Name of the participant that measured the value.
+                            maxLength: 253
+                            title: text
+                            type: string
+                          value:
+                            description: Value of the metric that the participant measured.
+                            type: number
+                        required:
+                        - name
+                        - value
+                        type: object
+                    required:
+                    - participants
+                    type: object
                 required:
                 - round
                 - model
@@ -10388,6 +10413,31 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    membershipRisk:
+                      description: What the mean AUC of evaluation.memorization can hide.
+                      properties:
+                        participants:
+                          description: Number of participants whose AUC is clearly above chance, unless
+                            their check is unfit.
+                          type: integer
+                        worst:
+                          description: The one of them with the highest AUC.
+                          properties:
+                            name:
+                              description: Name of the participant that measured the value.
+                              maxLength: 253
+                              title: text
+                              type: string
+                            value:
+                              description: Value of the metric that the participant measured.
+                              type: number
+                          required:
+                          - name
+                          - value
+                          type: object
+                      required:
+                      - participants
+                      type: object
                   required:
                   - round
                   type: object

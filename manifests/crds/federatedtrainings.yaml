@@ -5369,6 +5369,31 @@ spec:
                     maxLength: 2048
                     title: text
                     type: string
+                  membershipRisk:
+                    description: What the mean AUC of evaluation.memorization can hide.
+                    properties:
+                      participants:
+                        description: Number of participants whose AUC is clearly above chance, unless
+                          their check is unfit.
+                        type: integer
+                      worst:
+                        description: The one of them with the highest AUC.
+                        properties:
+                          name:
+                            description: Name of the participant that measured the value.
+                            maxLength: 253
+                            title: text
+                            type: string
+                          value:
+                            description: Value of the metric that the participant measured.
+                            type: number
+                        required:
+                        - name
+                        - value
+                        type: object
+                    required:
+                    - participants
+                    type: object
                 required:
                 - round
                 - model
@@ -5704,6 +5729,31 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    membershipRisk:
+                      description: What the mean AUC of evaluation.memorization can hide.
+                      properties:
+                        participants:
+                          description: Number of participants whose AUC is clearly above chance, unless
+                            their check is unfit.
+                          type: integer
+                        worst:
+                          description: The one of them with the highest AUC.
+                          properties:
+                            name:
+                              description: Name of the participant that measured the value.
+                              maxLength: 253
+                              title: text
+                              type: string
+                            value:
+                              description: Value of the metric that the participant measured.
+                              type: number
+                          required:
+                          - name
+                          - value
+                          type: object
+                      required:
+                      - participants
+                      type: object
                   required:
                   - round
                   type: object

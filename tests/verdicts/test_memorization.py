@@ -5,8 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.verdicts import memorization
-from fedtrain.contract import MEMORIZATION_CAVEAT, MEMORIZATION_REMEDIES, Memorization
+from fedoperator.verdicts import membership_risk, memorization
+from fedoperator.verdicts.result import ModelScores, find_scores
+from fedtrain.contract import (
+    MEMORIZATION_CAVEAT,
+    MEMORIZATION_REMEDIES,
+    Memorization,
+    add_memorization,
+)
 from tests.support.reports import a_round, a_training, failed
 from tests.support.verdicts import a_result, reported
 
@@ -17,10 +23,17 @@ REPEATS = replace(CLEAN, repeated=7)
 REVEALS = replace(CLEAN, auc=0.8, auc_low=0.7, auc_high=0.9)
 TOTALS = replace(REPEATS, participants=4).to_metrics()
 SUMMARY = "long passages counted in 7 of 200 sampled records at 4 participants, mean AUC 0.50"
+CHECKED = {"metrics": TOTALS, "membershipRisk": {"participants": 0}}
+
+
+def checked_round(checks):
+    figures = [one.to_metrics() for one in checks]
+    tasks = [reported(name, **one) for name, one in zip("abcdef", figures, strict=False)]
+    return a_round(1, evaluation=[failed("g"), *tasks], metrics=add_memorization(figures))
 
 
 def checked_in(*rounds, **status):
-    return a_training(evaluations=[{"round": n, "metrics": TOTALS} for n in rounds], **status)
+    return a_training(evaluations=[{"round": n} | CHECKED for n in rounds], **status)
 
 
 @pytest.mark.parametrize(
@@ -41,13 +54,15 @@ def test_a_result_always_comes_with_its_limits(unfit, truncated, limit):
         TOTALS | {"memorization_unfit": unfit},
         f"{SUMMARY}{limit}. {MEMORIZATION_CAVEAT}",
     )
-    assert memorization.describe_check(metrics, [*truncated]) == text
-    assert " ".join(memorization.format_check(metrics, [*truncated])) == f"Memorization: {text}"
+    scores = ModelScores(round=1, **CHECKED).replace(metrics=metrics, truncated=[*truncated])
+    assert memorization.describe_check(scores) == text
+    assert " ".join(map(str.strip, memorization.format_check(scores))) == f"Memorization: {text}"
 
 
 @pytest.mark.parametrize("metrics", [{"loss": 1}, {"memorization_records": 200}])
 def test_incomplete_figures_are_no_result(metrics):
-    assert (memorization.describe_check(metrics), memorization.format_check(metrics)) == ("", [])
+    scores = ModelScores(round=1, metrics=metrics)
+    assert (memorization.describe_check(scores), memorization.format_check(scores)) == ("", [])
 
 
 @pytest.mark.parametrize(("number", "count"), [(1, 1), (2, 0), (3, 4)])
@@ -60,8 +75,8 @@ def test_each_model_has_its_own_number_of_checks(number, count):
     ("result", "shown"),
     [
         (None, [3, 4, 5, 6, 7]),
-        (a_result(4, metrics=TOTALS), [3, 5, 6, 7, 4]),
-        (a_result(1, metrics=TOTALS), [3, 4, 5, 6, 7, 1]),
+        (a_result(4, **CHECKED), [3, 5, 6, 7, 4]),
+        (a_result(1, **CHECKED), [3, 4, 5, 6, 7, 1]),
         (a_result(1, metrics={"loss": 1}), [3, 4, 5, 6, 7]),
     ],
 )
@@ -79,7 +94,7 @@ def test_the_last_five_checks_are_followed_by_that_of_the_result(result, shown):
     ],
 )
 def test_the_section_appears_if_a_check_was_requested_or_made(training, first):
-    lines = list(memorization.format_lines(training, None))
+    lines = list(memorization.format_lines(training, ModelScores(round=1), []))
     assert lines[1:2] == first
     assert " ".join(lines[2:]) == (MEMORIZATION_CAVEAT if first else "")
 
@@ -94,12 +109,33 @@ def test_the_section_appears_if_a_check_was_requested_or_made(training, first):
     ],
 )
 def test_the_five_riskiest_are_listed_and_any_risk_needs_a_remedy(checks, order, needs_remedy):
-    tasks = [
-        reported(name, **one.to_metrics()) for name, one in zip("abcdef", checks, strict=False)
-    ]
-    last = a_round(1, evaluation=[failed("g"), *tasks])
-    lines = list(memorization.format_lines(checked_in(1), last))
+    training = checked_in(1)
+    records = [checked_round(checks)]
+    lines = list(memorization.format_lines(training, find_scores(training, 1, records), records))
     assert re.findall(r"^    (\w): ", "\n".join(lines), re.MULTILINE) == [*order]
     assert (MEMORIZATION_REMEDIES in " ".join(lines)) is needs_remedy
     assert any(re.match(r" {6}\w", line) for line in lines) == (REVEALS in checks), "it wraps"
     assert max(map(len, lines)) <= 100
+
+
+@pytest.mark.parametrize(
+    ("checks", "where"),
+    [
+        ([CLEAN, REPEATS], ""),
+        ([CLEAN, replace(REVEALS, unfit=1)], ""),
+        ([replace(CLEAN, records=4, auc=0.9, auc_high=1), REVEALS], "b (AUC 0.80)"),
+        ([REVEALS, CLEAN, replace(REVEALS, auc=0.85)], "c (AUC 0.85) and 1 other"),
+    ],
+)
+def test_the_risk_is_the_highest_auc_that_clearly_beats_chance(checks, where):
+    risk = membership_risk.measure(checked_round(checks).status)
+    assert membership_risk.describe(risk).rpartition(" at ")[2] == where
+
+
+def test_a_mean_whose_parts_are_lost_is_no_all_clear():
+    training = a_training(evaluations=[{"round": 1, "metrics": TOTALS}])
+    record = checked_round([CLEAN, REVEALS])
+    cut = record.replace(status=record.status.replace(evaluation=record.status.evaluation[:-1]))
+    assert "b (AUC 0.80)" in memorization.describe_rounds(training, [record])[0]
+    for records in ([], [cut]):
+        assert "does not rule out a risk" in memorization.describe_rounds(training, records)[0]

@@ -56,6 +56,26 @@ class BestModel(RoundScore):
     """Path and digest of the model. keep.best sets how many best models stay on the volume."""
 
 
+class ParticipantValue(StatusModel):
+    """The value of a metric at one participant."""
+
+    name: ShortText
+    """Name of the participant that measured the value."""
+
+    value: float
+    """Value of the metric that the participant measured."""
+
+
+class MembershipRisk(StatusModel):
+    """The participants at which one can guess which records a model was trained on."""
+
+    participants: int
+    """Number of participants whose AUC is clearly above chance, unless their check is unfit."""
+
+    worst: ParticipantValue | None = None
+    """The one of them with the highest AUC."""
+
+
 class PastEvaluation(StatusModel):
     """The main metrics of one global model."""
 
@@ -65,15 +85,8 @@ class PastEvaluation(StatusModel):
     metrics: Metrics = {}
     """The main metric, up to two others and any on memorization, as status.metrics had them."""
 
-
-class ParticipantValue(StatusModel):
-    """The value of a metric at one participant."""
-
-    name: ShortText
-    """Name of the participant that measured the value."""
-
-    value: float
-    """Value of the metric that the participant measured."""
+    membership_risk: MembershipRisk | None = None
+    """What the mean AUC of evaluation.memorization can hide."""
 
 
 class Spread(StatusModel):
@@ -112,6 +125,9 @@ class Result(StatusModel):
 
     missing_evaluators: MessageText = ""
     """The evaluators that the metrics lack, like north (Late). Only the first three are named."""
+
+    membership_risk: MembershipRisk | None = None
+    """What the mean AUC of evaluation.memorization can hide."""
 
 
 class PersonalizedMetric(StatusModel):

@@ -7,7 +7,7 @@ from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import pluralize
 from fedoperator.rounds.scores.totals import Totals, describe_series
-from fedoperator.verdicts import main_metric
+from fedoperator.verdicts import main_metric, membership_risk, memorization
 from fedoperator.verdicts.result import find_headline
 from fedtrain.contract import MEMORIZATION_METRICS
 
@@ -32,8 +32,21 @@ def print_notes(names: Sequence[str], *trainings: Collection[FederatedRound]) ->
     for basis, metrics in groups.items():
         if basis:
             print(escape.line(f"{', '.join(metrics)}: {basis}"))
+    if memorization.AUC in names:
+        _print_risks(trainings)
     if hidden := _list_others([record for records in trainings for record in records], names):
         print(f"--all shows {pluralize(len(hidden), 'more metric')}.")
+
+
+def _print_risks(trainings: Sequence[Collection[FederatedRound]]) -> None:
+    """Say what each round's mean AUC hides."""
+    labels = [" of A", " of B"] if len(trainings) > 1 else [""]
+    for label, records in zip(labels, trainings, strict=True):
+        for record in records:
+            risk = membership_risk.describe(membership_risk.measure(record.status))
+            if risk and memorization.AUC in record.status.metrics:
+                where = f"round {record.spec.round}{label}"
+                print(escape.line(f"{memorization.AUC} in {where} is a mean; {risk}"))
 
 
 def _describe_basis(name: str, trainings: Sequence[Collection[FederatedRound]]) -> str:

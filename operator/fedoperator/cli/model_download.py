@@ -14,7 +14,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
 from fedoperator.resources import volumes
 from fedoperator.runtime import local_figures
-from fedoperator.verdicts import fine_tuned, result
+from fedoperator.verdicts import findings, fine_tuned, result
 from fedoperator.verdicts.caveats import list_caveats
 from fedtrain import contract
 
@@ -41,7 +41,8 @@ class StoredModel:
 
 def list_warnings(scores: result.ModelScores) -> list[str]:
     """What is wrong with a model that a command delivers. The lines must be escaped."""
-    return [f"warning: this model was {caveat}" for caveat in list_caveats(scores)]
+    caveats = [f"this model was {caveat}" for caveat in list_caveats(scores)]
+    return [f"warning: {text}" for text in [*caveats, *findings.list_warnings(scores)]]
 
 
 def locate_model(found: Source, training: Training, model: GlobalModel) -> StoredModel:

@@ -392,8 +392,7 @@ def format_summary(
     scores = find_headline(training, records) or ModelScores(round=0)
     if untested := by_label.describe_untested(scores.label_scores):
         lines += ["", escape.line(f"warning: {untested}")]
-    record = next((one for one in records if one.spec.round == scores.round), None)
-    return [*lines, *memorization.format_lines(training, record)]
+    return [*lines, *memorization.format_lines(training, scores, records)]
 
 
 def format_path(path: Path) -> str:

@@ -53,9 +53,11 @@ def _draw(rounds: Sequence[Round], name: str, ax: "Axes", label: str) -> None:
     """Draw lines for the global model and the participants' mean, and a dot per participant."""
     measured = [(r.number, r.metrics[name]) for r in rounds if name in r.metrics]
     means = [(r.number, r.trained()[name]) for r in rounds if name in r.trained()]
-    dots = [
-        (r.number, p.metrics[name]) for r in rounds for p in r.participants if name in p.metrics
-    ]
+    dots: list[tuple[int, float]] = []
+    for rnd in rounds:
+        # Memorization is checked in the evaluation, and its mean can hide a participant's risk.
+        tasks = rnd.record.status.evaluation if name in MEMORIZATION_METRICS else rnd.participants
+        dots += [(rnd.number, task.metrics[name]) for task in tasks if name in task.metrics]
     basis = describe_series((Totals.from_round(r.record.status) for r in rounds), name)
     for points, style, what in (
         (measured, {"marker": "o", "markersize": 3.0}, f"global model, {basis}".rstrip(", ")),

@@ -21,7 +21,7 @@ from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
 from fedoperator.report.text import activity, baselines_table, result_text
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import gain, gain_text, guarantee, memorization
+from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
 
@@ -211,9 +211,12 @@ def _describe_result(training: Training, records: Sequence[FederatedRound]) -> l
     if result.metrics:
         sentence += f": {Totals.from_scores(result).format(', ')}"
     sentence = "; ".join([sentence, *result_text.list_further_caveats(training, result)])
-    if check := memorization.describe_check(result.metrics, result.truncated):
-        return [f"{sentence}.", f"Memorization: {check}"]
-    return [f"{sentence}."]
+    notes = [f"{sentence}."]
+    if untested := by_label.describe_untested(result.label_scores):
+        notes.append(untested)
+    if check := memorization.describe_check(result):
+        notes.append(f"Memorization: {check}")
+    return notes
 
 
 def render_gains(gains: gain.Gains, *remarks: str) -> str:

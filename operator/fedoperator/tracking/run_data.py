@@ -20,8 +20,8 @@ from fedoperator.common.formatting import seconds_between, truncate
 from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.scores import evaluation
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import guarantee, memorization
-from fedoperator.verdicts.caveats import count_caveats, list_caveats
+from fedoperator.verdicts import findings, guarantee, membership_risk, memorization
+from fedoperator.verdicts.caveats import count_caveats
 from fedoperator.verdicts.result import Result, find_result
 from fedtrain import contract
 
@@ -100,7 +100,7 @@ def _build_result_step(training: Training, result: Result | None) -> Step | None
     if result is None or status.phase != "Succeeded" or status.finished_at is None:
         return None
     values = dict(_add_prefix("result", result.metrics))
-    values |= _add_prefix("model", count_caveats(result))
+    values |= _add_prefix("model", count_caveats(result) | findings.count_findings(result))
     values[RESULT_MARKER] = result.round
     return Step(number=status.round, at=status.finished_at, values=values, tags={})
 
@@ -146,6 +146,8 @@ def _values(training: Training, record: FederatedRound) -> Iterator[tuple[str, f
     yield from _add_prefix("all-records", {n: status.metrics[n] for n in status.from_counts})
     yield from _add_prefix("worst", {name: s.worst.value for name, s in status.spread.items()})
     yield from _add_prefix("best", {name: s.best.value for name, s in status.spread.items()})
+    if (risk := membership_risk.measure(status)) is not None:
+        yield "round/membership_risk", float(risk.participants)
     accepted = [p for p in status.participants if p.state == "Accepted"]
     reported = {name for p in accepted for name in p.metrics}
     trained = {name: status.training_metric(name) for name in reported}
@@ -245,7 +247,7 @@ def _tags(training: Training, result: Result | None) -> dict[str, str]:
         "model.digest": model.digest if model else "",
         "model.path": model.path if model else "",
         "model.metrics": Totals.from_scores(result).format(", ") if result else "",
-        "model.caveats": "; ".join(list_caveats(result)) if result else "",
+        "model.caveats": "; ".join(findings.list_with_caveats(result)) if result else "",
         "model.base": (model.base_model or "") if model else "",
     } | {name: text for name, text in optional.items() if text}
 

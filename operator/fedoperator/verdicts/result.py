@@ -13,10 +13,17 @@ from fedoperator.api.baseline_status import Baselines
 from fedoperator.api.label_scores import LabelScores
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.score_status import Coverage
-from fedoperator.api.status import BestModel, Spread, TrainingStatus
+from fedoperator.api.status import BestModel, MembershipRisk, Spread, TrainingStatus
 from fedoperator.api.task_status import any_open
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.verdicts import constant_answer, coverage, direction, gain, regression
+from fedoperator.verdicts import (
+    constant_answer,
+    coverage,
+    direction,
+    gain,
+    membership_risk,
+    regression,
+)
 from fedoperator.verdicts.measured import count_copies
 
 NOTHING_RANKED = "NothingRanked"
@@ -27,6 +34,7 @@ class ModelScores(Model):
 
     Attributes:
         metrics, from_counts, label_scores, spread: As in a training's status, but for this model.
+        membership_risk: What its mean AUC can hide, if that is known. It is not for cards or sites.
         coverage: Who scored it, on how many records, and how means are weighted, if that is known.
         missing_evaluators: Those who did not score it, like `north (Late)`.
         has_one_evaluator: Whether the metrics are those of a sole evaluator, and so no totals.
@@ -45,6 +53,7 @@ class ModelScores(Model):
     from_counts: list[str] = Field(default_factory=list)
     label_scores: LabelScores | None = None
     spread: dict[str, Spread] = Field(default_factory=dict)
+    membership_risk: MembershipRisk | None = None
     coverage: Coverage | None = None
     missing_evaluators: str = ""
     has_one_evaluator: bool = False
@@ -120,6 +129,7 @@ def find_scores(
     best = find_best(training)
     return scores.replace(
         has_one_evaluator=len(spec.evaluator_names) == 1 and len(names) <= 1,
+        membership_risk=membership_risk.find(status, number, record),
         baselines=baselines,
         truncated=coverage.find_truncated(training, number) if scores.metrics else [],
         fall=fall,

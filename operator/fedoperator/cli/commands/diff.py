@@ -16,7 +16,7 @@ from fedoperator.common import escape
 from fedoperator.common.formatting import seconds_between
 from fedoperator.report.text import result_text
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import memorization
+from fedoperator.verdicts import findings
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
 
@@ -116,7 +116,7 @@ def _describe_result(side: Side, names: Sequence[str]) -> Iterator[str]:
     scores = replace(totals, metrics={name: metrics[name] for name in names if name in metrics})
     yield f"result: {result_text.describe(side.training, list(side.rounds.values()))}"
     yield scores.format(", ") or "no scores of this model were reported"
-    yield from memorization.format_check(metrics, side.result.truncated)
+    yield from findings.format_lines(side.result)
 
 
 def _load_side(given: str, options: argparse.Namespace) -> Side:

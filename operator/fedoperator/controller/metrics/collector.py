@@ -29,6 +29,7 @@ from fedoperator.rounds.observed import DOWNLOADING, UPLOADING
 from fedoperator.rounds.participants import quarantine
 from fedoperator.verdicts import guarantee, main_metric
 from fedoperator.verdicts.caveats import count_caveats
+from fedoperator.verdicts.findings import count_findings
 from fedoperator.verdicts.result import find_headline
 from fedtrain.contract import BUDGET_SPENT
 
@@ -171,7 +172,7 @@ def _result_samples(training: Training, rounds: Sequence[FederatedRound]) -> Ite
     yield "result_round", (), scores.round
     for metric, value in scores.metrics.items():
         yield "result_metric", (metric,), value
-    for caveat, count in count_caveats(scores).items():
+    for caveat, count in (count_caveats(scores) | count_findings(scores)).items():
         yield "result_caveat", (caveat,), count
     baselines, stored = scores.baselines, training.status.baselines
     if baselines is None and stored is not None and not stored.mean.together:

@@ -65,7 +65,9 @@ TRAINING_METRICS: dict[str, MetricDefinition] = {
         " (`missing_updates`), and 1 if it is known to be `worse_than_initial` or was"
         " `not_compared` with an earlier best round. `truncated` is 1 if an evaluator scored"
         " only a part of its adapter. `worse_for_evaluators` counts those whose own score is"
-        " worse than before training.",
+        " worse than before training."
+        " If they were measured, `untested_labels` counts the labels without a test record, and"
+        " `membership_risk` the participants whose AUC of memorization is clearly above chance.",
         ("caveat",),
     ),
     "result_baseline_metric": MetricDefinition(

@@ -1,7 +1,10 @@
 """Says which protection is in force: a privacy budget, sealed updates, signatures, or none."""
 
+from collections.abc import Sequence
+
 from fedoperator.api import status_text
 from fedoperator.api.privacy import Budget
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_names
 from fedoperator.report.html import markup, widgets
@@ -24,7 +27,7 @@ def list_measures(training: Training) -> list[str]:
     return measures + (["signatures"] if spec.roster else [])
 
 
-def render(training: Training) -> Raw:
+def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
     spec, found = training.spec, guarantee.judge_training(training)
     headline = ", ".join(list_measures(training)).capitalize() or "None"
     sent = "Participants send changes to the model (updates), not their records."
@@ -45,7 +48,7 @@ def render(training: Training) -> Raw:
         widgets.facts(
             [
                 *rows,
-                ("Repeated records", _describe_repeats(training)),
+                ("Repeated records", _describe_repeats(training, records)),
                 ("Where the data is", _describe_places(spec)),
             ]
         ),
@@ -126,9 +129,9 @@ def _describe_signatures(spec: TrainingSpec) -> Cell:
     )
 
 
-def _describe_repeats(training: Training) -> Cell:
+def _describe_repeats(training: Training, records: Sequence[FederatedRound]) -> Cell:
     spec = training.spec
-    if lines := memorization.describe_rounds(training):
+    if lines := memorization.describe_rounds(training, records):
         models = (widgets.paragraph(f"After {line}.") for line in lines)
         limits = markup.note(f"An AUC of 0.5 is chance. {MEMORIZATION_LIMITS}")
         caveat = widgets.paragraph(widgets.prose(MEMORIZATION_CAVEAT))

@@ -7,8 +7,7 @@ from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Exact, Raw, element
 from fedoperator.report.text import origin, result_text
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import direction, main_metric, memorization
-from fedoperator.verdicts.caveats import list_caveats
+from fedoperator.verdicts import by_label, direction, findings, main_metric, memorization
 from fedoperator.verdicts.result import ModelScores, find_headline, find_initial
 
 KEPT_PRIVATE = (
@@ -36,7 +35,7 @@ def describe_score(training: Training) -> str:
     note = result_text.note_round(training, scores)
     names = main_metric.rank([scores.metrics], training.spec)[:1]
     texts = [f"{name} {markup.format_number(scores.metrics[name])}{note}" for name in names]
-    return "; ".join([*texts, *list_caveats(scores)])
+    return "; ".join([*texts, *findings.list_with_caveats(scores)])
 
 
 def _explain_absence(training: Training) -> Raw:
@@ -69,10 +68,8 @@ def _render_metrics(training: Training, scores: ModelScores) -> Raw:
         )
         for other in others
     ]
-    check = (
-        "Memorization",
-        widgets.prose(memorization.describe_check(scores.metrics, scores.truncated)),
-    )
+    untested = ("Untested labels", by_label.describe_untested(scores.label_scores) or None)
+    check = ("Memorization", widgets.prose(memorization.describe_check(scores)))
     return markup.join(
         [
             widgets.answer(
@@ -81,7 +78,7 @@ def _render_metrics(training: Training, scores: ModelScores) -> Raw:
                 if about
                 else f"{better[0].upper()}{better[1:]}.",
             ),
-            widgets.facts([*_compare(training, scores, name), *rest, check]),
+            widgets.facts([*_compare(training, scores, name), *rest, untested, check]),
         ]
     )
 

@@ -75,7 +75,7 @@ def _render_answers(figures: ReportData) -> Raw:
     cards = [result.render(training, figures.headline)]
     if not training.spec.only_evaluates:
         cards += [gain.render(training, figures.records), presence.render(figures)]
-    return element("div", *cards, protection.render(training), id="answers")
+    return element("div", *cards, protection.render(training, figures.records), id="answers")
 
 
 def _list_sections(

@@ -25,7 +25,7 @@ from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation, scoring, target, totals
 from fedoperator.rounds.status import output_status, round_warnings, weight_warning
-from fedoperator.verdicts import coverage, direction, result
+from fedoperator.verdicts import by_label, coverage, direction, result
 from fedtrain.contract import count_alone_rounds
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
@@ -236,6 +236,8 @@ def _round_events(
     if after.metrics and not before.metrics:
         shown = totals.Totals.from_round(after).format(", ", "=")
         if number or spec.only_evaluates:
+            if untested := by_label.describe_untested(after.label_scores):
+                shown += f". {untested}"
             yield Event(reason="Evaluated", message=f"global model of round {number}: {shown}")
         else:
             yield Event(reason="BaselineEvaluated", message=f"initial model: {shown}")

@@ -12,7 +12,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.participants import contributions
 from fedoperator.rounds.scores import baselines, evaluation, ranking, target
 from fedoperator.rounds.status import status_fields
-from fedoperator.verdicts import coverage
+from fedoperator.verdicts import coverage, membership_risk
 from fedoperator.verdicts.result import find_headline
 
 
@@ -99,6 +99,7 @@ def _record_result(spec: TrainingSpec, status: TrainingStatus, rounds: Rounds) -
             from_counts=scored.from_counts,
             label_scores=scored.label_scores,
             spread=scored.spread,
+            membership_risk=membership_risk.find(status, best.round, rounds.get(best.round)),
         )
     for covered in status.coverage or ():
         if covered.round == best.round:

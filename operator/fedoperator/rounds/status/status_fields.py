@@ -11,7 +11,7 @@ from fedoperator.rounds.model import exchange_setup
 from fedoperator.rounds.observed import SITE_AWAY
 from fedoperator.rounds.participants import contributions, quarantine
 from fedoperator.rounds.privacy import abandonment
-from fedoperator.verdicts import main_metric, memorization
+from fedoperator.verdicts import main_metric, membership_risk, memorization
 
 
 def build_folder_fields(training: Training, rounds: Iterable[FederatedRound]) -> dict[str, object]:
@@ -71,7 +71,9 @@ def _list_evaluations(training: Training, new: Sequence[FederatedRound]) -> list
         names = main_metric.rank([rnd.status.metrics], training.spec)[:3]
         names += [name for name in memorization.BY_ROUND if name in rnd.status.metrics]
         metrics = {name: rnd.status.metrics[name] for name in names}
-        known[rnd.spec.round] = PastEvaluation(round=rnd.spec.round, metrics=metrics)
+        number = rnd.spec.round
+        risk = membership_risk.find(training.status, number, rnd)
+        known[number] = PastEvaluation(round=number, metrics=metrics, membership_risk=risk)
     return [known[number] for number in sorted(known)[-MAX_EVALUATIONS:]]
 
 

@@ -18,7 +18,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_score
 from fedoperator.local import console as console
 from fedoperator.report.text import result_text
-from fedoperator.verdicts import memorization, result
+from fedoperator.verdicts import findings, result
 
 _SHORT_DIGEST = len("blake3:") + 12
 
@@ -121,10 +121,10 @@ def _list(options: argparse.Namespace) -> int:
         cells.append([row["round"], digest, *scores, *(row[key] for key in details)])
     table.print_table(["round", "digest", *names, *details], cells, fit=not options.all)
     metric_columns.print_notes(names, records)
-    if (delivered := result.find_result(training)) is not None:
+    if (delivered := result.find_result(training, records)) is not None:
         print("\nResult:", escape.line(result_text.describe(training, records)))
-        for line in memorization.format_check(delivered.metrics, delivered.truncated):
-            print(line)
+        for line in findings.format_lines(delivered):
+            print(escape.line(line))
     return 0
 
 
