@@ -1532,7 +1532,33 @@ spec:
                   type: object
               earlierScores:
                 description: Each evaluator's last score before this round. If one misses this round's
-                  evaluation, that score decides whether the mean reaches stop.target.
+                  evaluation, that score counts in the ranking and towards stop.target. A round with
+                  500 or more participants omits the evaluators that have reported.
+                properties:
+                  metric:
+                    description: Name of the metric.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  values:
+                    description: Each evaluator's last value, unless that was not finite.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: number
+                  samples:
+                    description: The number of samples behind each value.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: integer
+                required:
+                - metric
+                type: object
+              earlierKeepScores:
+                description: Like `earlierScores`, but for keep.metric if stop.metric is another one.
                 properties:
                   metric:
                     description: Name of the metric.

@@ -5989,6 +5989,13 @@ spec:
                     description: Each evaluator's value. Without them, models are compared by `value`.
                     additionalProperties:
                       type: number
+                  carried:
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: The last earlier value of each evaluator that missed this round.
+                    additionalProperties:
+                      type: number
                   notFinite:
                     items:
                       maxLength: 253
@@ -6003,7 +6010,8 @@ spec:
                     description: An earlier best round that may be better, but lost while evaluators
                       were missing.
                   displaced:
-                    description: The last best round that lost to one with fewer evaluators.
+                    description: The last best round that lost to one with fewer evaluators. Only
+                      0.8.0 wrote this.
                     properties:
                       round:
                         description: Number of that round.
@@ -6101,6 +6109,13 @@ spec:
                       description: Each evaluator's value. Without them, models are compared by `value`.
                       additionalProperties:
                         type: number
+                    carried:
+                      maxProperties: 1000
+                      type: object
+                      x-kubernetes-map-type: atomic
+                      description: The last earlier value of each evaluator that missed this round.
+                      additionalProperties:
+                        type: number
                     notFinite:
                       items:
                         maxLength: 253
@@ -6115,7 +6130,8 @@ spec:
                       description: An earlier best round that may be better, but lost while evaluators
                         were missing.
                     displaced:
-                      description: The last best round that lost to one with fewer evaluators.
+                      description: The last best round that lost to one with fewer evaluators. Only
+                        0.8.0 wrote this.
                       properties:
                         round:
                           description: Number of that round.
@@ -6210,6 +6226,13 @@ spec:
                     description: Each evaluator's value. Without them, models are compared by `value`.
                     additionalProperties:
                       type: number
+                  carried:
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: The last earlier value of each evaluator that missed this round.
+                    additionalProperties:
+                      type: number
                   notFinite:
                     items:
                       maxLength: 253
@@ -6224,7 +6247,8 @@ spec:
                     description: An earlier best round that may be better, but lost while evaluators
                       were missing.
                   displaced:
-                    description: The last best round that lost to one with fewer evaluators.
+                    description: The last best round that lost to one with fewer evaluators. Only
+                      0.8.0 wrote this.
                     properties:
                       round:
                         description: Number of that round.
@@ -6264,14 +6288,20 @@ spec:
                     title: text
                     type: string
                   value:
-                    description: Its value over the evaluators that scored both models.
+                    description: Its value over the evaluators that scored both models, and those
+                      in `carried`.
                     type: number
                   lastValue:
                     type: number
                     description: The same for the last model, unless a score of that was not finite.
                   evaluators:
                     type: integer
-                    description: Number of those evaluators, if others scored only one of the models.
+                    description: Number of evaluators that scored both models, if others scored only
+                      one.
+                  carried:
+                    type: integer
+                    description: Number of further evaluators that missed a model, and count with
+                      their last score.
                 required:
                 - round
                 - metric

@@ -11,7 +11,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.attempts import result_parsing
 from fedoperator.rounds.model import card_facts
-from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.observed import AttemptKey, Failure
 from fedoperator.rounds.status import result_fields
 from fedoperator.verdicts.better_round import find_better
 from fedoperator.verdicts.caveats import list_caveats
@@ -25,6 +25,7 @@ BEST = {"result": "Best", "keep": {"metric": "accuracy"}}
 SINCE_0_8 = {
     *(
         "values",
+        "carried",
         "notFinite",
         "uncomparedRound",
         "leader",
@@ -146,13 +147,33 @@ def test_an_evaluator_that_joins_during_an_evaluation_prevents_the_target():
     assert cluster.edit_spec(participants=everybody).run_to_end().training.status.round == 2
 
 
-@pytest.mark.parametrize(
-    ("later", "doubt"),
-    [([(0.92, 0.1)], 1), ([(0.92, 0.9)], None), ([(0.92, 0.1), (0.92, 0.9)], None)],
-)
-def test_a_result_says_if_an_absence_let_it_pass_a_round_with_a_better_total(later, doubt):
-    result = find_result(scoring((0.9, 0.9), (0.91, FAILS), *later, **BEST).run_to_end().training)
-    assert (result.round, result.uncompared_round) == (2 + len(later), doubt)
+@pytest.mark.parametrize(("south", "winner"), [(0.1, 2), (0.9, 3)])
+def test_an_absence_does_not_let_a_round_win_that_is_far_worse_there(south, winner):
+    cluster = scoring((0.9, 0.9), (0.91, FAILS), (0.92, south), **BEST)
+    result = find_result(cluster.run_to_end().training)
+    assert (result.round, result.uncompared_round) == (winner, None)
+
+
+@pytest.mark.parametrize("first", [(0.4, 500), FAILS])
+def test_a_perfect_score_of_the_only_evaluator_does_not_freeze_the_ranking(first):
+    rounds = [(0.9, first), (1, FAILS), (1, (0.6, 500)), (1, (0.7, 500))]
+    cluster = scoring(*rounds, stop={"metric": "accuracy", "patience": 1}, result="Best")
+    assert find_result(cluster.run_to_end().training).round == 4
+
+
+def test_a_score_is_carried_if_a_deadline_ends_its_evaluation_after_the_next_one():
+    rounds = [(0.5, 0.9, 0.1), (0.6, FAILS, 0.1), (0.7, 0.1, 0.1)]
+    cluster = scoring(*rounds, quorum={"minimum": 1, "deadline": "10m"})
+    late = AttemptKey(Role.EVALUATE, 1, "east", 1)
+    while tasks := [task for task in cluster.settle().active_tasks() if task != late]:
+        for task in tasks:
+            cluster.succeed(task)
+    assert cluster.training.status.round == 2
+    cluster.mark_ready(late)
+    cluster.settle().advance_time(minutes=11)
+    leader = cluster.settle().run_to_end().training.status.leader
+    assert "Late" in [task.state for task in cluster.round(1).status.evaluation]
+    assert (leader.round, leader.carried) == (2, {"south": 0.9})
 
 
 def test_an_older_status_gets_the_values_of_a_best_round_that_is_still_at_hand():
@@ -164,6 +185,12 @@ def test_an_older_status_gets_the_values_of_a_best_round_that_is_still_at_hand()
 def test_a_better_round_has_the_scores_of_the_common_evaluators():
     better = find_better(scoring((0.9, 0.5), (0.8, FAILS)).run_to_end().training)
     assert (better.round, better.value, better.last_value, better.evaluators) == (1, 0.9, 0.8, 1)
+
+
+def test_a_better_round_says_how_many_scores_were_carried():
+    better = find_better(scoring((0.25, 1), (0.5, FAILS), (0.75, 0.25)).run_to_end().training)
+    assert (better.round, better.value, better.last_value) == (2, 0.75, 0.5)
+    assert (better.evaluators, better.carried) == (1, 1)
 
 
 def test_resident_pods_report_nan_too():

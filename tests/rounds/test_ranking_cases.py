@@ -10,7 +10,8 @@ import pytest
 from fedoperator.api.evaluation import Stop
 from fedoperator.api.score_status import BetterRound, DisplacedRound, EarlierScores
 from fedoperator.api.status import BestModel, PastEvaluation
-from fedoperator.rounds.scores import early_stopping, ranking, target
+from fedoperator.rounds.attempts import size_limit
+from fedoperator.rounds.scores import early_stopping, last_scores, ranking, target
 from tests.support.rounds.builders import a_model, a_round, a_scored_round, build_tasks, with_status
 from tests.support.rounds.simulator import a_training
 
@@ -114,31 +115,15 @@ def test_the_best_round_stays_once_spec_stop_is_removed():
     assert ranking.track_best(training, build_rounds({3: [0.9]})) == (a_best(1, 0.5), 1)
 
 
-DISPLACED = [[0.4, 0.8], [0.5]]  # round 1 has a total of 0.7, and loses while south is missing
-
-
-@pytest.mark.parametrize(
-    ("history", "displaced", "doubt"),
-    [
-        ([[0.4], [0.5, 0.1]], None, None),
-        (DISPLACED, (1, 0.7, 2), None),
-        ([*DISPLACED, [0.6]], (1, 0.7, 2), None),
-        ([*DISPLACED, [0.6, 0.2]], (1, 0.7, 2), 1),
-        ([*DISPLACED, [0.6, 0.2], [0.9, 0.9]], (1, 0.7, 2), None),
-        ([*DISPLACED, [0.8, 0.8], [0.9]], (3, 0.8, 2), None),
-        ([[0.4, 0.4, 0.4], [0.5, 0.5], [0.6]], (1, 0.4, 3), None),
-        ([*DISPLACED, ["Late", 0.1], [0.9, 0.9]], (1, 0.7, 2), 2),  # 2 and 3 share no evaluator
-    ],
-)
-def test_a_winner_remembers_the_round_that_lost_to_fewer_evaluators(history, displaced, doubt):
-    training = a_ranked_training(PATIENCE | KEEP)
-    rounds = build_rounds(dict(enumerate(history, 1)))
-    best, _ = ranking.track_best(training, rounds)
-    if displaced is not None:
-        number, value, evaluators = displaced
-        displaced = DisplacedRound(round=number, value=value, evaluators=evaluators)
-    assert (best.round, best.displaced, best.uncompared_round) == (len(history), displaced, doubt)
-    assert ranking.rank_kept(training, rounds)[0] == best
+@pytest.mark.parametrize("score", [0.4, 0.9])
+def test_a_doubt_that_version_0_8_stored_stays_and_passes_to_the_next_winner(score):
+    displaced = DisplacedRound(round=1, value=0.7, evaluators=2)
+    stored = a_best(3, 0.5, uncompared_round=1, displaced=displaced)
+    training = a_ranked_training(PATIENCE | KEEP, best=stored, kept=[stored], ranked_rounds=[3])
+    rounds = build_rounds({3: [0.5], 4: [score]})
+    expected = a_best(4, score, uncompared_round=1) if score > 0.5 else stored
+    assert ranking.track_best(training, rounds)[0] == expected
+    assert ranking.rank_kept(training, rounds)[0] == expected
 
 
 FIRST, SECOND = a_best(1, 0.8), a_best(2, 0.6)
@@ -175,6 +160,13 @@ def test_the_kept_models_share_room_for_a_thousand_names(others, values):
     training = a_ranked_training(KEEP, kept=[large], ranked_rounds=[1])
     kept = ranking.rank_kept(training, build_rounds({2: [0.6]}))
     assert kept == [large, SECOND.replace(values=values)]
+
+
+def test_carried_values_take_up_that_room_too():
+    large = FIRST.replace(carried={f"site-{number}": 0.5 for number in range(998)})
+    training = a_ranked_training(KEEP, kept=[large], ranked_rounds=[1])
+    rnd = a_scored_round(2, [0.6], earlier_scores=scored_earlier(south=0.5))
+    assert ranking.rank_kept(training, {2: rnd}) == [large, SECOND.replace(values=None)]
 
 
 PAST = [PastEvaluation(round=1, metrics={"accuracy": 0.8})]
@@ -292,8 +284,7 @@ def test_no_target_is_met_without_spec_stop():
 
 def test_a_carried_score_without_samples_gets_no_invented_weight():
     tasks = build_tasks("Reported", metrics={"accuracy": 0.5})
-    spec = a_ranked_training(aiming()).spec
-    rnd = target.carry_scores(spec, a_round(1, evaluation=tasks), a_round(2))
+    rnd = last_scores.carry(a_ranked_training(aiming()), a_round(1, evaluation=tasks), a_round(2))
     assert rnd.status.earlier_scores.samples == {"north": 0}
 
 
@@ -319,13 +310,29 @@ def test_a_target_stays_unconfirmed_until_the_next_evaluation_or_its_removal(cha
         (aiming(), 1, [0.5, OTHER_METRIC], scored_earlier(north=0.5, south=0.2)),
         (aiming(), 1, [0.5, nan, nan], scored_earlier(north=0.5)),
         (aiming(), 0, [0.5], None),
-        (aiming("Worst"), 1, [0.5], None),
-        (PATIENCE, 1, [0.5], None),
-        ({}, 1, [0.5], None),
+        (aiming("Worst"), 1, [0.5], scored_earlier(north=0.5, south=0.2)),
+        (KEEP, 1, [0.5], scored_earlier(north=0.5, south=0.2)),
+        (KEEP, 1, [0.5, "Running"], None),
+        ({}, 1, [0.5], scored_earlier(north=0.5, south=0.2)),
+        ({}, 1, [], None),
     ],
 )
-def test_last_scores_are_carried_on_only_for_a_target_of_the_mean(changes, number, scores, carried):
+def test_last_scores_are_carried_on_in_the_metric_that_ranks(changes, number, scores, carried):
     previous = a_scored_round(number, scores, earlier_scores=scored_earlier(south=0.2, removed=1))
-    spec, rnd = a_ranked_training(changes).spec, a_round(number + 1)
-    assert target.carry_scores(spec, previous, rnd).status.earlier_scores == carried
-    assert target.carry_scores(spec, None, rnd) == rnd
+    training, rnd = a_ranked_training(changes), a_round(number + 1)
+    assert last_scores.carry(training, previous, rnd) == rnd.with_status(earlier_scores=carried)
+    assert last_scores.carry(training, None, rnd) == rnd
+
+
+@pytest.mark.parametrize(("invited", "names"), [(499, {"north", "south"}), (500, {"south"})])
+def test_both_metrics_are_carried_but_in_a_large_round_only_for_the_missing(invited, names):
+    training = a_ranked_training({**KEEP, "stop": {"metric": "loss", "patience": 2}})
+    scores = {"accuracy": 0.5, "loss": 2}
+    rnd = a_scored_round(2, [scores, "Late"])
+    rnd = rnd.replace(spec=rnd.spec.replace(invited=[f"site-{n}" for n in range(invited)]))
+    rnd = last_scores.carry(training, a_scored_round(1, [scores, scores]), rnd)
+    status = size_limit.truncate_round(training.spec, rnd).status
+    for stored in (status.earlier_scores, status.earlier_keep_scores):
+        assert stored.values.keys() == stored.samples.keys() == names
+    for metric, value in scores.items():
+        assert last_scores.find_carried(status, metric).values == {"south": value}

@@ -40,6 +40,10 @@ def test_the_best_round_must_beat_the_last_at_the_same_evaluators(last, expected
     [
         ({"last_value": 2 / 3}, " instead of 0.6667"),
         ({"last_value": 0, "evaluators": 1}, " instead of 0, at the 1 evaluator that scored both"),
+        (
+            {"last_value": 0, "evaluators": 1, "carried": 1},
+            " instead of 0, counting the last score of 1 missing evaluator",
+        ),
         ({}, ", whereas an evaluator got NaN or infinity for the last model"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Two models are compared at the evaluators that scored both."""
+"""Two models are compared at the evaluators that have a value for both, even an earlier one."""
 
 import pytest
 
@@ -63,8 +63,35 @@ def test_what_both_models_have_decides_how_they_are_compared(newer, older, basis
         ("Best", "Min", 1, 2, True),
     ],
 )
-def test_an_evaluator_that_missed_one_model_counts_for_neither(of, mode, new, old, wins):
-    newer = a_best(2, of=of, mode=mode, values={"north": 9, "south": 1, "west": 3})
+@pytest.mark.parametrize("carried", [None, {"hard": 0}])
+def test_a_value_that_is_missing_or_carried_unchanged_does_not_count(
+    of, mode, new, old, wins, carried
+):
+    newer = a_best(2, of=of, mode=mode, values={"north": 9, "south": 1, "west": 3}, carried=carried)
     older = a_best(1, of=of, mode=mode, values={"north": 4, "south": 2, "west": 6, "hard": 0})
     found = compare(newer, older, WEIGHTS)
     assert (found.newer, found.older, found.newer_wins, found.evaluators) == (new, old, wins, 3)
+
+
+@pytest.mark.parametrize(
+    ("newer", "older", "wins"),
+    [
+        (BOTH, NORTH | {"carried": {"south": 0}}, True),
+        (BOTH, NORTH | {"carried": {"south": 2}}, False),
+        ({"values": {"north": 1.5}, "carried": {"south": 0}}, BOTH, False),
+        # Only a new evaluator wins a tie.
+        (BOTH, NORTH | {"carried": {"south": 1}}, False),
+        (BOTH, NORTH, True),
+        (NORTH | {"carried": {"west": 1}}, BOTH, False),
+    ],
+)
+def test_a_missing_evaluator_counts_with_its_last_score(newer, older, wins):
+    assert compare(a_best(2, **newer), a_best(1, **older), WEIGHTS).newer_wins is wins
+
+
+def test_rounding_does_not_break_a_tie_of_84_correct_answers():
+    older = a_best(1, values={"north": 41 / 44, "south": 20 / 20, "east": 23 / 28})
+    newer = a_best(3, values={"north": 42 / 44, "east": 23 / 28}, carried={"south": 19 / 20})
+    found = compare(newer, older, {"north": 44, "south": 20, "east": 28})
+    assert not found.newer_wins
+    assert found.newer == found.older == pytest.approx(84 / 92)

@@ -8751,6 +8751,13 @@ spec:
                     description: Each evaluator's value. Without them, models are compared by `value`.
                     additionalProperties:
                       type: number
+                  carried:
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: The last earlier value of each evaluator that missed this round.
+                    additionalProperties:
+                      type: number
                   notFinite:
                     items:
                       maxLength: 253
@@ -8765,7 +8772,8 @@ spec:
                     description: An earlier best round that may be better, but lost while evaluators
                       were missing.
                   displaced:
-                    description: The last best round that lost to one with fewer evaluators.
+                    description: The last best round that lost to one with fewer evaluators. Only
+                      0.8.0 wrote this.
                     properties:
                       round:
                         description: Number of that round.
@@ -8863,6 +8871,13 @@ spec:
                       description: Each evaluator's value. Without them, models are compared by `value`.
                       additionalProperties:
                         type: number
+                    carried:
+                      maxProperties: 1000
+                      type: object
+                      x-kubernetes-map-type: atomic
+                      description: The last earlier value of each evaluator that missed this round.
+                      additionalProperties:
+                        type: number
                     notFinite:
                       items:
                         maxLength: 253
@@ -8877,7 +8892,8 @@ spec:
                       description: An earlier best round that may be better, but lost while evaluators
                         were missing.
                     displaced:
-                      description: The last best round that lost to one with fewer evaluators.
+                      description: The last best round that lost to one with fewer evaluators. Only
+                        0.8.0 wrote this.
                       properties:
                         round:
                           description: Number of that round.
@@ -8972,6 +8988,13 @@ spec:
                     description: Each evaluator's value. Without them, models are compared by `value`.
                     additionalProperties:
                       type: number
+                  carried:
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    description: The last earlier value of each evaluator that missed this round.
+                    additionalProperties:
+                      type: number
                   notFinite:
                     items:
                       maxLength: 253
@@ -8986,7 +9009,8 @@ spec:
                     description: An earlier best round that may be better, but lost while evaluators
                       were missing.
                   displaced:
-                    description: The last best round that lost to one with fewer evaluators.
+                    description: The last best round that lost to one with fewer evaluators. Only
+                      0.8.0 wrote this.
                     properties:
                       round:
                         description: Number of that round.
@@ -9026,14 +9050,20 @@ spec:
                     title: text
                     type: string
                   value:
-                    description: Its value over the evaluators that scored both models.
+                    description: Its value over the evaluators that scored both models, and those
+                      in `carried`.
                     type: number
                   lastValue:
                     type: number
                     description: The same for the last model, unless a score of that was not finite.
                   evaluators:
                     type: integer
-                    description: Number of those evaluators, if others scored only one of the models.
+                    description: Number of evaluators that scored both models, if others scored only
+                      one.
+                  carried:
+                    type: integer
+                    description: Number of further evaluators that missed a model, and count with
+                      their last score.
                 required:
                 - round
                 - metric
@@ -10970,7 +11000,33 @@ spec:
                   type: object
               earlierScores:
                 description: Each evaluator's last score before this round. If one misses this round's
-                  evaluation, that score decides whether the mean reaches stop.target.
+                  evaluation, that score counts in the ranking and towards stop.target. A round with
+                  500 or more participants omits the evaluators that have reported.
+                properties:
+                  metric:
+                    description: Name of the metric.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  values:
+                    description: Each evaluator's last value, unless that was not finite.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: number
+                  samples:
+                    description: The number of samples behind each value.
+                    maxProperties: 1000
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    additionalProperties:
+                      type: integer
+                required:
+                - metric
+                type: object
+              earlierKeepScores:
+                description: Like `earlierScores`, but for keep.metric if stop.metric is another one.
                 properties:
                   metric:
                     description: Name of the metric.

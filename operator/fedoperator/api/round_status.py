@@ -299,6 +299,9 @@ class RoundStatus(StatusModel):
 
     earlier_scores: EarlierScores | None = None
 
+    earlier_keep_scores: EarlierScores | None = None
+    """Like `earlierScores`, but for keep.metric if stop.metric is another one."""
+
     personalizing_since: datetime | None = None
     """When fine-tuning began, which starts the deadline of participants not yet running."""
 

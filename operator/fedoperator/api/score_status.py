@@ -1,10 +1,12 @@
 """The parts of a training's status that rank its models, and say who has scored them."""
 
-from typing import Annotated, Literal
+from collections.abc import Iterable
+from typing import Annotated, Literal, Self
 
 from pydantic import Field
 
 from fedoperator.api.base import ATOMIC, ShortText, StatusModel
+from fedoperator.api.task_status import TaskStatus
 
 MAX_NAMES = 1000
 """The most participants in a map of the status."""
@@ -19,7 +21,7 @@ ByName = Field(max_length=MAX_NAMES, json_schema_extra=ATOMIC)
 
 
 class DisplacedRound(StatusModel):
-    """The last best round that lost to one with fewer evaluators."""
+    """The last best round that lost to one with fewer evaluators. Only 0.8.0 wrote this."""
 
     round: int
     """Number of that round."""
@@ -56,6 +58,9 @@ class RoundScore(StatusModel):
     values: Annotated[dict[str, float], ByName] | None = None
     """Each evaluator's value. Without them, models are compared by `value`."""
 
+    carried: Annotated[dict[str, float], ByName] | None = None
+    """The last earlier value of each evaluator that missed this round."""
+
     not_finite: Annotated[list[ShortText], Field(max_length=MAX_NAMES)] | None = None
     """The evaluators whose value was NaN or infinite."""
 
@@ -75,13 +80,16 @@ class BetterRound(StatusModel):
     """Metric by which it is better."""
 
     value: float
-    """Its value over the evaluators that scored both models."""
+    """Its value over the evaluators that scored both models, and those in `carried`."""
 
     last_value: float | None = None
     """The same for the last model, unless a score of that was not finite."""
 
     evaluators: int | None = None
-    """Number of those evaluators, if others scored only one of the models."""
+    """Number of evaluators that scored both models, if others scored only one."""
+
+    carried: int | None = None
+    """Number of further evaluators that missed a model, and count with their last score."""
 
 
 class Coverage(StatusModel):
@@ -127,7 +135,8 @@ class FirstUpdates(StatusModel):
 
 class EarlierScores(StatusModel):
     """Each evaluator's last score before this round. If one misses this round's evaluation, that
-    score decides whether the mean reaches stop.target."""
+    score counts in the ranking and towards stop.target. A round with 500 or more participants
+    omits the evaluators that have reported."""
 
     metric: ShortText
     """Name of the metric."""
@@ -137,3 +146,19 @@ class EarlierScores(StatusModel):
 
     samples: Annotated[dict[str, int], ByName] = {}
     """The number of samples behind each value."""
+
+    def select(self, names: Iterable[str]) -> Self:
+        known = [name for name in names if name in self.values]
+        return self.replace(
+            values={name: self.values[name] for name in known},
+            samples={name: self.samples[name] for name in known},
+        )
+
+    def drop_reported(self, evaluation: Iterable[TaskStatus]) -> Self:
+        """Leave out the evaluators that have a newer score, even if that is not finite."""
+        reported = set()
+        for task in evaluation:
+            has_metric = self.metric in task.metrics or self.metric in (task.not_finite or ())
+            if task.state == "Reported" and has_metric:
+                reported.add(task.name)
+        return self.select(name for name in self.values if name not in reported)

@@ -43,7 +43,7 @@ from fedoperator.rounds.observed import (
 from fedoperator.rounds.output import output, output_check
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import privacy_budget, secagg_quorum
-from fedoperator.rounds.scores import baseline_alone, personalization, target
+from fedoperator.rounds.scores import baseline_alone, last_scores, personalization
 from fedoperator.rounds.status import (
     conditions,
     events,
@@ -188,7 +188,7 @@ def _advance_rounds(context: Context, rounds: Rounds) -> Rounds:
     rounds = dict(rounds)
     while True:
         number = max(rounds)
-        current = target.carry_scores(context.spec, rounds.get(number - 1), rounds[number])
+        current = last_scores.carry(context.training, rounds.get(number - 1), rounds[number])
         current = phases.advance_round(context, current)
         rounds[number] = current = output_check.advance(context, rounds[number], current)
         if (previous := rounds.get(number - 1)) is not None:
@@ -199,6 +199,8 @@ def _advance_rounds(context: Context, rounds: Rounds) -> Rounds:
             rounds[number - 1] = phases.advance_evaluation(
                 context, previous, following=current, is_result=is_result, is_spent=is_spent
             )
+            # That may have ended the evaluation, and the next round may begin at once.
+            rounds[number] = last_scores.carry(context.training, rounds[number - 1], current)
         if not phases.can_begin_next(context, rounds):
             return rounds
         rounds[number + 1] = _sync_round(context, phases.begin_round(context, number + 1, current))

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from fedoperator.api.evaluation import Stop
+from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import BetterRound, RoundScore
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
@@ -33,7 +34,12 @@ def judge(
         return better
     if found.older == found.newer:  # a tie, or totals that cannot be compared
         return None
-    return better.replace(value=found.older, last_value=found.newer, evaluators=found.evaluators)
+    return better.replace(
+        value=found.older,
+        last_value=found.newer,
+        evaluators=found.evaluators,
+        carried=found.carried,
+    )
 
 
 def describe(better: BetterRound) -> str:
@@ -42,7 +48,9 @@ def describe(better: BetterRound) -> str:
         scores += ", whereas an evaluator got NaN or infinity for the last model"
     else:
         scores += f" instead of {better.last_value:.4g}"
-    if better.evaluators is not None:
+    if better.carried is not None:
+        scores += f", counting the last score of {pluralize(better.carried, 'missing evaluator')}"
+    elif better.evaluators is not None:
         scores += f", at the {pluralize(better.evaluators, 'evaluator')} that scored both"
     return f"round {better.round} was better ({scores})"
 
@@ -54,9 +62,10 @@ def is_kept(training: Training, better: BetterRound) -> bool:
     return is_recent or any(one.round == better.round for one in result.list_protected(training))
 
 
-def choose_criterion(training: Training) -> Stop | None:
-    """The main metric of status.evaluations, if its direction is known."""
+def choose_criterion(training: Training, *recent: RoundStatus) -> Stop | None:
+    """The main metric of status.evaluations and the `recent` rounds, if its direction is known."""
     past = [one.metrics for one in training.status.evaluations or ()]
+    past += [one.metrics for one in recent]
     names = main_metric.rank(past, training.spec)
     criterion = main_metric.find_criterion(names[0], training.spec) if names else None
     if criterion is None:

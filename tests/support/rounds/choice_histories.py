@@ -1,4 +1,4 @@
-"""Random trainings whose unequal evaluators fail, join, leave and return NaN.
+"""Random trainings whose unequal evaluators fail, join, leave, tie and return NaN.
 
 To try new seeds: python -m tests.support.rounds.choice_histories PREFIX COUNT
 """
@@ -15,6 +15,8 @@ from tests.support.rounds.choice_oracle import Oracle, keep_finite
 from tests.support.rounds.simulator import a_cluster
 
 NAMES = ("north", "south", "east", "west")
+SECOND = "quality"
+"""A metric with unrelated scores, for a spec.keep that differs from spec.stop."""
 
 
 class History:
@@ -23,13 +25,17 @@ class History:
     def __init__(self, seed: str) -> None:
         self.rng = rng = random.Random(seed)
         self.metric, self.sign = rng.choice([("accuracy", 1), ("loss", -1)])
-        self.improves = rng.random() < 0.4  # in every round, for everybody, and without NaN
+        self.improves = rng.random() < 0.2  # in every round, for everybody, and without NaN
         self.ease = {name: rng.random() for name in NAMES}
+        self.ceilings = {name: self.ease[name] + rng.choice([0, 1]) for name in NAMES}
+        self.nan_rate = rng.choice([0, 0, 0.15])
+        self.failure_rate = 0.3
         self.records = {name: rng.choice([10, 100, 300]) for name in NAMES}
         self.target = rng.choice([math.inf, rng.uniform(0.3, 1)])
         self.patience = rng.choice([math.inf, math.inf, 1, 2])
         self.members, self.newcomers = list(NAMES[:2]), list(NAMES[2:])
         self.evaluations: dict[int, dict] = defaultdict(dict)
+        self.second_scores: dict[int, dict] = defaultdict(dict)
         self.first_updates: dict[str, int] = {}
         self.cluster = a_cluster(2, **self.draw_spec())
 
@@ -47,8 +53,12 @@ class History:
         if stop := {name: limit for name, limit in limits.items() if math.isfinite(limit)}:
             of = rng.choice(["Mean", "Mean", "Worst", "Best"])
             spec["stop"] = {"metric": self.metric, "of": of, **stop}
-        else:
+            if rng.random() < 0.3:
+                spec["keep"]["metric"] = SECOND
+        elif rng.random() < 0.6:
             spec["keep"]["metric"] = self.metric
+        else:
+            del spec["keep"], spec["result"]
         return spec
 
     def run(self) -> None:
@@ -78,31 +88,47 @@ class History:
             self.members.remove(self.rng.choice(self.members))
         self.cluster.edit_spec(participants=[{"name": name} for name in self.members])
 
+    def draw_score(self, task: AttemptKey) -> float:
+        score = self.ease[task.participant] + 0.02 * task.round
+        if self.improves:
+            return score
+        return min(score + self.rng.gauss(0, 0.06), self.ceilings[task.participant])
+
     def evaluate(self, task: AttemptKey) -> None:
-        name, rng = task.participant, self.rng
-        score = self.ease[name] + 0.02 * task.round
-        if not self.improves:
-            score += math.nan if rng.random() < 0.15 else rng.gauss(0, 0.06)
-        if rng.random() < 0.25:
-            score = None
+        name = task.participant
+        score = second = None
+        if self.rng.random() < self.failure_rate:
             self.cluster.fail(task, Failure.DATA)
         else:
+            is_nan = not self.improves and self.rng.random() < self.nan_rate
+            score = math.nan if is_nan else self.draw_score(task)
             metrics = {self.metric: self.sign * score}
+            if self.cluster.training.spec.keep.metric == SECOND:
+                second = math.nan if is_nan else self.draw_score(task)
+                metrics[SECOND] = second
             self.cluster.succeed(task, metrics=metrics, samples=self.records[name])
         if task.round > 0:
             self.evaluations[task.round][name] = score
+            self.second_scores[task.round][name] = second
 
     def check(self) -> None:
         training = self.cluster.training
         spec, status, result = training.spec, training.status, find_result(training)
         oracle = Oracle(spec.stop.of if spec.stop else "Mean", self.records)
-        best, _ = oracle.choose(self.evaluations)
-        last = oracle.find_stop(self.evaluations, self.target, self.patience) or spec.rounds
+        ranked = self.evaluations
+        best, _ = oracle.choose(ranked)
+        last = oracle.find_stop(ranked, self.target, self.patience) or spec.rounds
         assert (status.phase, status.round) == ("Succeeded", last), "it ended in the wrong round"
+        chosen = [one.round for one in (status.best, status.leader) if one]
+        assert set(chosen) <= {best}, "it ranked the wrong round first"
+        if spec.keep.metric == SECOND and spec.kept_best:
+            oracle = Oracle("Mean", self.records)
+            ranked = self.second_scores
+            best, _ = oracle.choose(ranked)
+        kept = oracle.rank(ranked, spec.kept_best)
+        assert [one.round for one in status.kept] == kept, "it kept the wrong rounds"
         delivered = best if best and spec.result == "Best" else last
         assert result.round == delivered, "it delivered the wrong round"
-        chosen = [one.round for one in (status.best, *status.kept[:1]) if one]
-        assert set(chosen) <= {best}, "it ranked the wrong round first"
         if self.improves:  # This holds whatever the rules are.
             scored = sorted(n for n, scores in self.evaluations.items() if keep_finite(scores))
             assert [one.round for one in status.kept] == scored[::-1][: spec.kept_best], "unsorted"
@@ -117,7 +143,8 @@ class History:
         absent = sorted(n for n in self.members if self.first_updates.get(n, 99) > delivered)
         assert result.absent == absent, "it names the wrong contributors"
         is_scored = any(score is not None for score in scores.values())
-        better = best if is_scored and best != delivered else None
+        is_worse = is_scored and best and oracle.compare(ranked, delivered, best) < 0
+        better = best if is_worse else None
         assert (status.better_round and status.better_round.round) == better, "wrong advice"
 
 

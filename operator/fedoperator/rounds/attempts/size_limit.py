@@ -20,8 +20,8 @@ METRICS_BUDGET = 1_500
 """Number of metrics for all tasks of a round together, at about 30 bytes each."""
 
 LARGE_ROUND = 500
-"""With this many participants, a round drops start times and candidates once they are not needed. A
-round with a thousand participants, each with a metric and a digest, then takes 256 KiB."""
+"""With this many participants, a round drops start times, candidates and earlier scores once they
+are not needed. A thousand participants, each with a metric and a digest, then take 256 KiB."""
 
 _REASON_LIMIT = 80
 
@@ -61,6 +61,10 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
     # Once the model is published, the states Accepted and Rejected show which updates were read.
     if large and status.phase == "Published":
         status = status.replace(candidates=[])
+    if large and (scores := status.earlier_scores) is not None:
+        status = status.replace(earlier_scores=scores.drop_reported(status.evaluation))
+    if large and (scores := status.earlier_keep_scores) is not None:
+        status = status.replace(earlier_keep_scores=scores.drop_reported(status.evaluation))
     return rnd.replace(status=status)
 
 

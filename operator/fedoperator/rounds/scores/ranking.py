@@ -10,10 +10,10 @@ from typing import TypeVar
 
 from fedoperator.api.evaluation import Stop
 from fedoperator.api.round import FederatedRound, Rounds
-from fedoperator.api.score_status import MAX_NAMES, BetterRound, DisplacedRound, RoundScore
+from fedoperator.api.score_status import MAX_NAMES, BetterRound, RoundScore
 from fedoperator.api.status import BestModel
 from fedoperator.api.training import Training, TrainingSpec
-from fedoperator.rounds.scores import evaluation, scoring
+from fedoperator.rounds.scores import evaluation, last_scores, scoring
 from fedoperator.verdicts import better_round, direction, means, result, two_rounds
 from fedtrain.contract import Role
 
@@ -42,6 +42,7 @@ def find_candidate(
     if value is None:
         return Candidate(round=rnd.spec.round, score=None, weights={}) if not_finite else None
     values = {task.name: task.metrics[metric] for task in reported if metric in task.metrics}
+    carried = last_scores.find_carried(status, metric)
     score = BestModel(
         metric=metric,
         mode=criterion.mode or "Max",
@@ -51,9 +52,11 @@ def find_candidate(
         from_counts=criterion.of == "Mean" and metric in status.from_counts,
         model=status.global_model,
         values=values or None,
+        carried=carried.values or None,
         not_finite=not_finite or None,
     )
-    weights = means.weigh(spec, {task.name: task.samples for task in reported})
+    samples = {task.name: task.samples for task in reported}
+    weights = means.weigh(spec, {**samples, **carried.samples})
     return Candidate(round=score.round, score=score, weights=weights)
 
 
@@ -196,24 +199,10 @@ def _challenge(
 
 
 def _succeed(score: BestModel, former: RoundScore, basis: two_rounds.Basis) -> BestModel:
-    """The new best model, with any doubt about an earlier one, which may already be deleted.
-
-    A round that south missed can displace a complete one, and then lose to a third that is far
-    worse at south. Only the totals of the first and the third show that.
-    """
-    count, displaced = len(score.values or ()), former.displaced
-    uncompared = former.uncompared_round
-    if displaced is not None and displaced.evaluators == count:
-        if two_rounds.is_better(score, displaced.value, score.value):
-            uncompared = displaced.round
-        elif uncompared == displaced.round:
-            uncompared = None
-    former_count = len(former.values or ())
-    if former_count > count and (displaced is None or former_count >= displaced.evaluators):
-        displaced = DisplacedRound(round=former.round, value=former.value, evaluators=former_count)
+    """The new best model, with any doubt about an earlier one, which may already be deleted."""
     if basis == "NobodyInCommon":
-        uncompared = former.round
-    return score.replace(uncompared_round=uncompared, displaced=displaced)
+        return score.replace(uncompared_round=former.round)
+    return score.replace(uncompared_round=former.uncompared_round)
 
 
 def _insert(
@@ -232,8 +221,11 @@ def _limit_values(kept: Sequence[BestModel]) -> list[BestModel]:
     """Keep the evaluators' values only for as many models as one large evaluation has values."""
     limited, count = [], 0
     for one in kept:
-        count += len(one.values or ()) + len(one.not_finite or ())
-        limited.append(one if count <= MAX_NAMES else one.replace(values=None, not_finite=None))
+        count += len(one.values or ()) + len(one.carried or ()) + len(one.not_finite or ())
+        if count <= MAX_NAMES:
+            limited.append(one)
+        else:
+            limited.append(one.replace(values=None, carried=None, not_finite=None))
     return limited
 
 

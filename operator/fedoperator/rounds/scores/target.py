@@ -2,12 +2,10 @@
 
 from fedoperator.api.evaluation import Stop
 from fedoperator.api.round import FederatedRound, Rounds
-from fedoperator.api.score_status import NOT_FINITE, EarlierScores
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first
-from fedoperator.rounds.scores import ranking, scoring
+from fedoperator.rounds.scores import last_scores, ranking
 from fedoperator.verdicts import coverage, direction, means
-from fedtrain.contract import Role
 
 UNCONFIRMED = "TargetUnconfirmed"
 
@@ -51,12 +49,8 @@ def _find_objections(spec: TrainingSpec, rnd: FederatedRound) -> dict[str, str] 
         return {}
     if stop.of == "Worst":
         return missing
-    earlier = _read_earlier(rnd, stop.metric)
-    unknown = {
-        name: reason
-        for name, reason in missing.items()
-        if reason == NOT_FINITE or name not in earlier.values
-    }
+    earlier = last_scores.find_carried(status, stop.metric)
+    unknown = {name: reason for name, reason in missing.items() if name not in earlier.values}
     if unknown:
         return unknown
     # The total stands for all who are present, because it may come from counts.
@@ -68,32 +62,3 @@ def _find_objections(spec: TrainingSpec, rnd: FederatedRound) -> dict[str, str] 
     if is_reached(stop, means.average(stop.metric, values, means.weigh(spec, samples))):
         return {}
     return {name: why for name, why in missing.items() if not is_reached(stop, values[name])}
-
-
-def carry_scores(
-    spec: TrainingSpec, previous: FederatedRound | None, rnd: FederatedRound
-) -> FederatedRound:
-    """Hand each evaluator's last score on to `rnd`, because `decide` sees only two rounds."""
-    stop = spec.stop
-    if stop is None or stop.target is None or stop.of != "Mean":
-        return rnd
-    if previous is None or previous.spec.round == 0:  # a baseline must not change the training
-        return rnd
-    earlier = _read_earlier(previous, stop.metric)
-    values, samples = dict(earlier.values), dict(earlier.samples)
-    for task in scoring.list_reported(previous.status, Role.EVALUATE):
-        if stop.metric in task.metrics:
-            values[task.name], samples[task.name] = task.metrics[stop.metric], task.samples or 0
-        elif stop.metric in (task.not_finite or ()):
-            values.pop(task.name, None)
-    names = [name for name in spec.evaluator_names if name in values]
-    carried = earlier.replace(
-        values={name: values[name] for name in names},
-        samples={name: samples[name] for name in names},
-    )
-    return rnd.with_status(earlier_scores=carried)
-
-
-def _read_earlier(rnd: FederatedRound, metric: str) -> EarlierScores:
-    stored = rnd.status.earlier_scores
-    return stored if stored and stored.metric == metric else EarlierScores(metric=metric)
