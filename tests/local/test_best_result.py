@@ -191,7 +191,11 @@ def test_a_terminal_gets_relative_paths(best, monkeypatch, capsys):
     assert main(["run", str(best.file), "--out=out", "--claim=models=models", "--quiet"]) == 0
     said = capsys.readouterr().out
     assert str(best.folder) not in said
-    for line in ("model: out/exchange/", "output: models/result\n", "fedtrain describe out\n"):
+    for line in (
+        "model: out/exchange/",
+        "output: models/result\n",
+        "fedtrain describe out --all\n",
+    ):
         assert line in said
 
 
