@@ -1,17 +1,18 @@
 """Every view finds a classifier's counts, shows the constant answer, and withholds a false gain."""
 
 import json
-from dataclasses import replace
 
 import pytest
 
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.label_scores import LabelScores
+from fedoperator.api.score_status import Coverage
+from fedoperator.local import console
 from fedoperator.notebook.run import render_gains
 from fedoperator.owner.page.outcomes import describe_gain
 from fedoperator.owner.state import outcomes
 from fedoperator.report.answers import gain as gain_answer
-from fedoperator.report.text import baselines_table, closing_table
+from fedoperator.report.text import baselines_table
 from fedoperator.rounds.model import card_facts
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
@@ -69,14 +70,17 @@ def test_the_views_of_the_coordinator_agree(counts, verdict):
     training = finish(counts)
     gains = baselines_table.judge(training)
     for view in (
-        closing_table.format_verdict(gains, "accuracy"),
+        console.format_closing(training),
         render_gains(gains),
         gain_answer.render(training),
         card_facts.collect(training, 3).verdict,
     ):
         assert SHARE in str(view)
         assert ("too close to tell" in str(view)) == (verdict != "gained")
-    assert SHARE in str(closing_table.format_verdict(replace(gains, participants={}), "accuracy"))
+    no_baselines = training.status.replace(
+        baselines=None, coverage=[Coverage(round=3, records=500)]
+    )
+    assert SHARE in str(console.format_closing(training.replace(status=no_baselines)))
 
 
 def test_figures_under_a_budget_use_the_counts_on_the_scratch_volume(counts, verdict, tmp_path):

@@ -549,8 +549,8 @@ def _format_elapsed(start: datetime | None, end: datetime | None) -> str:
 
 def format_baselines(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
     table = baselines_table.tabulate(training, baselines_table.TERMINAL_ROWS, records)
-    if table is None:
-        return []
-    lines = align_columns(table.headers, table.rows) if table.rows else []
     verdicts = format_gains(baselines_table.judge(training, records))
+    if table is None:
+        return verdicts
+    lines = align_columns(table.headers, table.rows) if table.rows else []
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]
