@@ -19,7 +19,7 @@ model: {base: {claimName: base}}
 recipe:
   name: SFT
   data: {files: [train.jsonl], testFiles: [test.jsonl]}
-  systemPrompt: w3 w4
+  systemPrompt: w31 w30
   maxNewTokens: 3
   learningRate: 0.02
 adapters: {aggregation: Product, rank: 2}
@@ -33,7 +33,7 @@ participants:
 
 
 def write_records(file, words):
-    rows = [{"prompt": f"w{word}", "completion": f"w{21 + word % 2} w{word}"} for word in words]
+    rows = [{"prompt": f"w{word}", "completion": f"w{30 + word % 2} w{word}"} for word in words]
     file.parent.mkdir(exist_ok=True)
     file.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
@@ -50,26 +50,27 @@ def test_a_member_without_a_scratch_claim_gets_its_own_model(tmp_path, monkeypat
     monkeypatch.chdir(tmp_path)
     sft.a_model().save_pretrained("base")
     sft.a_tokenizer().save_pretrained("base")
-    for name, words in (("north", range(5, 21)), ("south", range(21, 25))):
+    for name, words in (("north", range(5, 14)), ("south", range(14, 16))):
         write_records(tmp_path / name / "train.jsonl", words)
-        write_records(tmp_path / name / "test.jsonl", range(25, 30))
+        write_records(tmp_path / name / "test.jsonl", range(16, 20))
     header = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
     manifest = header | {"metadata": {"name": "notes"}, "spec": yaml.safe_load(SPEC)}
     (tmp_path / "notes.yaml").write_text(yaml.safe_dump(manifest))
     claims = [f"--claim={name}={name}" for name in ("base", "north", "south")]
     said = run("run", "notes.yaml", "--out=out", *claims)
     assert "INITIAL ALONE TOGETHER ADAPTED" in " ".join(said.split())
+    assert "mean AUC" in " ".join(said.split())
 
     (own,) = (tmp_path / "out/scratch/south").rglob("personal/*")
     loss = json.loads((own / "metrics.json").read_text())["after"]["loss"]
-    assert f"{loss:.4g}" in run("describe", "out")
+    assert f"{loss:.4g}" in run("describe", "out", "--all")
     assert f"{loss:.4g}" in LocalRun(tmp_path / "out")._repr_html_()
 
     assert "not checked for memorization" in run("export", "out", "own", "--adapted=south")
     exported = safetensors.load_file("own/adapter_model.safetensors")
     np.testing.assert_equal(exported, safetensors.load_file(own / "model.safetensors"))
     card = (tmp_path / "own/README.md").read_text()
-    for text in ("is not private", "No check for that was reported", "w3 w4"):
+    for text in ("is not private", "No check for that was reported", "w31 w30"):
         assert text in card
     for text in ("AUC", "Metric", "Verdict"):
         assert text not in card

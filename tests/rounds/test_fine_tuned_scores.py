@@ -1,7 +1,11 @@
 """Every view shows each participant's fine-tuned scores beside its others."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from fedoperator.cli.model_download import StoredModel, locate_adapted
+from fedoperator.common.errors import UsageError
 from fedoperator.local import console
 from fedoperator.report.text import baselines_table
 from fedoperator.rounds.observed import Failure
@@ -67,3 +71,21 @@ def test_the_check_of_memorization_is_not_taken_for_one_of_the_fine_tuned_models
     recipe = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
     training, records = fine_tune(recipe=recipe, evaluation={"memorization": {}})
     assert "not checked for memorization" in "\n".join(console.format_closing(training, records))
+
+
+def test_on_a_cluster_the_model_is_found_on_the_scratch_claim_or_its_absence_is_explained():
+    training, (record,) = fine_tune(["south"])
+    north, south, east = (one.to_dict() for one in training.spec.participants)
+    members = [one | {"scratch": {"claimName": f"{one['name']}-own"}} for one in (north, south)]
+    members += [east, {"name": "west", "site": "clinic"}]
+    spec = training.spec.model_validate(training.spec.to_dict() | {"participants": members})
+    source = SimpleNamespace(
+        get_training=lambda: training.replace(spec=spec), get_round=lambda *_: record
+    )
+    assert locate_adapted(source, "north", None) == StoredModel(
+        claim="north-own", root="digits-1a2b3c4d", folder="north/personal/2-1"
+    )
+    causes = {"south": "no adapted model", "east": "no scratch claim", "west": "stays at clinic"}
+    for name, cause in causes.items():
+        with pytest.raises(UsageError, match=cause):
+            locate_adapted(source, name, None)
