@@ -81,6 +81,7 @@ def test_a_total_loss_says_when_participants_count_equally(spec, total):
         (UNIFORM | TUNED, []),
         ({"result": "Best", "keep": {"metric": "loss"}}, ["Uniform"]),
         ({"strategy": {"name": "Median"}}, ["fineTune"]),
+        ({"strategy": {"name": "GeometricMedian"}}, ["Uniform", "fineTune"]),
         ({"recipe": TIMED, "weight": {"by": "Tokens"}}, ["fineTune"]),
         ({"privacy": {"budget": {"epsilon": 8, "delta": 1e-5}}}, ["fineTune"]),
         ({"participants": [{"name": "south"}]}, []),

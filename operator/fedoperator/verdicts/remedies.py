@@ -27,5 +27,4 @@ def _may_weigh_equally(spec: TrainingSpec) -> bool:
         return False
     if spec.recipe is not None and spec.recipe.duration:  # which needs weights by tokens
         return False
-    is_robust = spec.strategy.info.coordinatewise or spec.strategy.info.pairwise
-    return spec.weight.by != "Uniform" and not is_robust
+    return spec.weight.by != "Uniform" and spec.strategy.info.uses_weights
