@@ -12,14 +12,18 @@ from fedoperator.notebook.local import LocalRun
 from fedoperator.protocol.announcement import Announcement
 from fedoperator.report.answers.result import describe_score
 from fedoperator.report.pages import page
+from fedoperator.rounds.attempts import size_limit
 from fedoperator.rounds.model import card_facts
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.tracking import run_data
+from fedoperator.verdicts import membership_risk
 from fedoperator.verdicts.result import find_result
 from fedtrain.contract import LabelCounts, LabelTable, Memorization, Role
 from tests.support import peak
 from tests.support.guarantee_views import flatten, run_command
+from tests.support.reports import a_round
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
+from tests.support.verdicts import reported
 
 CLEAN = Memorization(
     records=200, trained=200, repeated=0, unfit=0, auc=0.47, auc_low=0.41, auc_high=0.53
@@ -135,3 +139,24 @@ def test_cards_and_sites_get_the_same_whatever_the_check_has_found(spec):
     revealing = train(spec, replace(REVEALS, repeated=7))
     assert clean.training.status != revealing.training.status
     assert list_shared(clean) == list_shared(revealing)
+
+
+def test_describe_names_an_untested_label_once(tmp_path):
+    store(train(LAST), tmp_path)
+    assert run_command("describe", tmp_path).count(UNTESTED) == 1
+
+
+@pytest.mark.parametrize("count", [90, size_limit.LARGE_ROUND - 1])
+def test_a_round_that_must_drop_metrics_keeps_every_check(count):
+    scores = {f"score_{n}": 0.5 for n in range(11)} | {"loss": 1}
+    tasks = [reported(f"site-{n}", **scores, **CLEAN.to_metrics()) for n in range(count - 1)]
+    tasks.append(reported("south", **scores, **REVEALS.to_metrics()))
+    alone = [reported(task["name"], loss=1) for task in tasks]
+    record = a_round(1, evaluation=tasks, alone=alone)
+    spec = a_cluster().training.spec
+    cut = size_limit.truncate_round(spec, record)
+    assert membership_risk.describe(membership_risk.measure(cut.status)) == RISK
+    assert len(membership_risk.read_checks(cut.status)) == count
+    assert "loss" in cut.status.evaluation[0].metrics
+    assert "score_9" not in cut.status.evaluation[0].metrics
+    assert size_limit.truncate_round(spec, cut) == cut

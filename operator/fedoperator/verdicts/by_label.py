@@ -24,12 +24,14 @@ def list_rows(scores: LabelScores) -> list[tuple[str, ...]]:
 
 
 def list_notes(scores: LabelScores) -> list[str]:
-    notes = [untested] if (untested := describe_untested(scores)) else []
-    if len(scores.labels) < scores.total:
-        notes.append(
-            f"These are the {len(scores.labels)} of {scores.total} labels with the lowest F1."
-        )
-    return notes
+    return [note for note in (describe_untested(scores), describe_selection(scores)) if note]
+
+
+def describe_selection(scores: LabelScores) -> str:
+    """Say which labels are listed, or nothing if all are."""
+    if len(scores.labels) >= scores.total:
+        return ""
+    return f"These are the {len(scores.labels)} of {scores.total} labels with the lowest F1."
 
 
 def describe_untested(scores: LabelScores | None) -> str:

@@ -171,8 +171,8 @@ def _print_labels(training: Training, model: result.ModelScores, *, show_all: bo
         scores = scores.replace(labels=worst[:_MAX_LABELS])
     print(f"\n{by_label.TITLE}{result_text.note_round(training, model)}:")
     table.print_table(by_label.list_headers(scores), by_label.list_rows(scores), fit=not show_all)
-    for note in by_label.list_notes(scores):
-        print(escape.line(note))
+    if note := by_label.describe_selection(scores):  # the summary has named the untested ones
+        print(note)
     if hidden:
         print("--all shows more.")
 

@@ -17,7 +17,8 @@ TEXT_BUDGET = 240_000
 """Characters for the messages of all tasks together, and again for their last failures."""
 
 METRICS_BUDGET = 1_500
-"""Number of metrics for all tasks of a round together, at about 30 bytes each."""
+"""Number of metrics for all tasks of a round together, at about 30 bytes each. Below
+`LARGE_ROUND`, the checks of memorization come on top, at about 300 bytes each."""
 
 LARGE_ROUND = 500
 """With this many participants, a round drops start times, candidates and earlier scores once they
@@ -43,7 +44,9 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
         fits = texts and len(task.last_failure) <= text and len(names) <= limit
         if fits and not large and not isinstance(task, FineTuneStatus):
             return task
-        names = select_metrics(spec, names, limit)
+        names = select_metrics(spec, contract.drop_memorization(names), limit)
+        if role is Role.EVALUATE and not large:  # a check that lacks a figure counts as none
+            names |= dict.fromkeys(contract.MEMORIZATION_METRICS)
         update: dict[str, object] = {
             "reason": task.reason[:_REASON_LIMIT],
             "message": task.message[:text],
