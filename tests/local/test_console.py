@@ -4,6 +4,7 @@ import itertools
 import runpy
 import sys
 import threading
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -188,3 +189,13 @@ def test_the_short_table_hides_no_objection_and_nobody_who_lost() -> None:
     found["south"].alone["macro_f1"] = 0.9  # type: ignore[index]
     said = "\n".join(console.format_closing_figures(a_private_training(), found))
     assert "but macro_f1 0.1 against 0.9 alone" in said
+
+
+def test_without_alone_the_table_explains_those_who_have_not_fallen() -> None:
+    scores = {"north": 0.8, "south": 0.2, "east": 0.49}
+    found = {name: replace(measure(0.5, 0, one), alone={}) for name, one in scores.items()}
+    said = " ".join(" ".join(console.format_closing_figures(a_private_training(), found)).split())
+    assert "0.8 0.99 better than before training" in said
+    assert "0.49 0.99 too close to tell" in said
+    assert "baseline Alone" in said
+    assert "south should take its fine-tuned model" in said

@@ -7,6 +7,7 @@ import pytest
 from fedoperator.cli.model_download import StoredModel, locate_adapted
 from fedoperator.common.errors import UsageError
 from fedoperator.local import console
+from fedoperator.report.answers import gain as gain_answer
 from fedoperator.report.text import baselines_table
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
@@ -89,3 +90,13 @@ def test_on_a_cluster_the_model_is_found_on_the_scratch_claim_or_its_absence_is_
     for name, cause in causes.items():
         with pytest.raises(UsageError, match=cause):
             locate_adapted(source, name, None)
+
+
+@pytest.mark.parametrize("evaluation", [{}, {"baselines": ["Initial"]}, BOTH], ids=str)
+def test_every_view_says_who_should_take_its_own_model_and_how(evaluation):
+    training, records = fine_tune(["north"], evaluation=evaluation)
+    for view in (console.format_closing, console.format_baselines, gain_answer.render):
+        said = str(view(training, records))
+        assert "south should take its fine-tuned model" in said
+        assert "--adapted PARTICIPANT" in said
+        assert "north should" not in said

@@ -44,7 +44,9 @@ from fedoperator.verdicts import (
     guarantee,
     main_metric,
     memorization,
+    model_choice,
 )
+from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.result import ModelScores, find_headline, find_result
 from fedtrain.contract import (
     ANSWERS_FOLDER,
@@ -461,7 +463,7 @@ def format_closing(training: Training, records: Sequence[FederatedRound] = ()) -
     table = closing_table.format_table(rows, columns, gains, metric)
     notes = baselines_table.list_caveats(training, records, baselines_table.TERMINAL_ROWS)
     verdict = closing_table.format_verdict(gains, metric)
-    return [*table, *map(escape.line, notes), *verdict]
+    return [*table, *map(escape.line, notes), *verdict, *_format_advice(training, rows)]
 
 
 def format_closing_figures(
@@ -482,7 +484,13 @@ def format_closing_figures(
     scope = f"{epsilon} applies only to the shared model (TOGETHER), and not to these scores."
     table = closing_table.format_table(found, columns, gains, metric)
     noise = _explain_noise(columns)
-    return [*table, scope, *noise, *errors, *closing_table.format_verdict(gains, metric), *missing]
+    verdict = closing_table.format_verdict(gains, metric)
+    return [*table, scope, *noise, *errors, *verdict, *missing, *_format_advice(training, found)]
+
+
+def _format_advice(training: Training, rows: Mapping[str, OwnScores]) -> list[str]:
+    advice = model_choice.list_advice(rows, training.spec)
+    return ["", *map(escape.line, advice)] if advice else []
 
 
 def _list_columns(found: Mapping[str, local_figures.LocalFigures]) -> list[str]:
@@ -531,7 +539,8 @@ def format_figures(
             lines.append(f"adapted model of {name}: {locate_model(name, own.model)}")
     lines += _list_errors(found)
     missing = local_figures.explain_missing(training.spec, found) if lines else ()
-    return [*lines, *format_gains(gain.judge_all(found, training.spec)), *missing]
+    lines += format_gains(gain.judge_all(found, training.spec))
+    return [*lines, *missing, *_format_advice(training, found)]
 
 
 def format_gains(gains: gain.Gains) -> list[str]:
@@ -552,5 +561,6 @@ def format_baselines(training: Training, records: Sequence[FederatedRound] = ())
     verdicts = format_gains(baselines_table.judge(training, records))
     if table is None:
         return verdicts
+    verdicts += _format_advice(training, baselines_table.list_scores(training, records))
     lines = align_columns(table.headers, table.rows) if table.rows else []
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]

@@ -22,7 +22,7 @@ from fedoperator.notebook.rounds import Round
 from fedoperator.notebook.run import Failed, Run, render_gains
 from fedoperator.runtime import local_commands, local_figures, processes
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts import gain
+from fedoperator.verdicts import gain, model_choice
 
 _POLL_INTERVAL = 0.02
 """Seconds between two checks whether files in the run's folder have changed."""
@@ -105,6 +105,7 @@ class LocalRun(Run):
         return render_gains(
             gain.judge_all(found, training.spec),
             *local_figures.explain_missing(training.spec, found),
+            *model_choice.list_advice(found, training.spec),
             "No privacy budget protects these scores, so clear them before you share the notebook.",
         )
 

@@ -21,7 +21,7 @@ from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
 from fedoperator.report.text import activity, baselines_table, result_text
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization
+from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization, model_choice
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
 
@@ -184,7 +184,9 @@ class Run(abc.ABC):
         found = baselines_table.tabulate(training, html.MAX_ROWS, records)
         if found is None:
             return ""
-        return html.table(found.title, "", found.headers, found.rows) + html.paragraphs(found.notes)
+        scores = baselines_table.list_scores(training, records)
+        notes = [*found.notes, *model_choice.list_advice(scores, training.spec)]
+        return html.table(found.title, "", found.headers, found.rows) + html.paragraphs(notes)
 
     def _render_activity(self, training: Training) -> str:
         if training.status.terminal or not self._source.is_active:

@@ -26,11 +26,11 @@ from fedoperator.sites.records.consent import (
 )
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.ledger import location, overview
-from fedoperator.sites.records.results import final_models
+from fedoperator.sites.records.results import adapted, final_models
 from fedoperator.sites.records.results.history import History
 from fedoperator.sites.records.results.lines import describe_choice
 from fedoperator.sites.records.storage import LOG_FILE
-from fedoperator.verdicts import gain_text
+from fedoperator.verdicts import gain_text, model_choice
 from fedtrain import contract
 
 _Fields = Iterator[tuple[str, str]]
@@ -87,6 +87,10 @@ def _describe_gains(path: Path) -> _Fields:
             yield "Verdict", f"for {name}, {gain_text.describe(found)}"
         if own.constant:
             yield "Accuracy", f"for {name}: {gain_text.describe_constant(own.constant)}"
+        if advice := model_choice.advise(name, own.to_scores(), result.criterion):
+            yield "Advice", advice
+    for folder in adapted.list_folders(path):
+        yield "Adapted", str(folder)
 
 
 def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:

@@ -56,6 +56,10 @@ class Gain:
         return self.verdict in (Verdict.WORSE_THAN_BEFORE, Verdict.BETTER_ALONE)
 
     @property
+    def is_ahead(self) -> bool:
+        return _measure_lead(self.criterion, self.together, self.other) > 0
+
+    @property
     def is_behind(self) -> bool:
         """Whether the shared model scores worse than its rival, even if only by chance."""
         return _measure_lead(self.criterion, self.together, self.other) < 0

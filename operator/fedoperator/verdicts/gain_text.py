@@ -15,7 +15,7 @@ UNTESTED = (
     "A difference may be chance if its significance was not tested, which is possible only for an "
     "accuracy over a known number of test records."
 )
-_NOT_TESTED = "(significance not tested)"
+NOT_TESTED = "(significance not tested)"
 UNKNOWN_DIRECTION = "It is not known whether more or less of these scores is better."
 _CONSTANT = "always answering the most common label"
 _WITHHELD = f"the model does not clearly beat {_CONSTANT}"
@@ -26,7 +26,10 @@ _REMEDIES = {
 
 
 def name_verdict(gain: Gain) -> str:
-    return gain.verdict.value + ("" if gain.interval else f" {_NOT_TESTED}")
+    name = gain.verdict.value
+    if gain.verdict is Verdict.GAINED and gain.rival == "initial":
+        name = "better than before training"  # only beating Alone is a gain
+    return name if gain.interval else f"{name} {NOT_TESTED}"
 
 
 def describe_evidence(gain: Gain) -> str:
@@ -42,7 +45,7 @@ def describe_evidence(gain: Gain) -> str:
         text += f"; but {_WITHHELD}"
     if gain.objection:
         conjunction = "and" if gain.is_withheld else "but"
-        text += f"; {conjunction} {_describe_scores(gain.objection)} {_NOT_TESTED}"
+        text += f"; {conjunction} {_describe_scores(gain.objection)} {NOT_TESTED}"
     less = gain.criterion.less_is_better
     if guess_less_is_better(gain.criterion.metric) not in (None, less):
         text += f"; the training says that {direction.describe(less)}, despite the metric's name"
@@ -87,7 +90,7 @@ def summarize(gains: Gains, over: str = "") -> str:
         text = f"{len(counted)} of {pluralize(len(found), 'participant')} gained{over}"
     if untested := sum(one.interval is None for one in counted):
         some = f"(significance not tested for {untested})"
-        text += f" {_NOT_TESTED if untested == len(counted) else some}"
+        text += f" {NOT_TESTED if untested == len(counted) else some}"
     return text
 
 

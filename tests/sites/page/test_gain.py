@@ -101,3 +101,16 @@ def test_a_request_claims_only_what_the_site_knows(site: OwnedSite) -> None:
     assert f"builds on the existing model {BASE.hub}" in said
     assert "unless it has it already" in said
     assert "without asking you" in said.partition("The exact terms")[0]
+
+
+def test_an_owner_who_is_better_alone_is_told_to_take_the_fine_tuned_model(site, capsys) -> None:
+    own = {"alone": {"f1": 0.73}, "together": {"f1": 0.23}, "adapted": {"f1": 0.84}}
+    site.end(**own)
+    entry = Entry(name="digits", participants={"a": Measurements()})
+    card = figures.render_section(entry, {"a": final_models.Figures(**own)})
+    site.consents.check(an_offer(), NOW)
+    assert main(["describe", str(site.root)]) == 0
+    for said in (site.read("results"), card, capsys.readouterr().out):
+        assert "should take its fine-tuned model" in said
+        assert "0.84 against 0.23" in said
+    assert "Together Adapted" in site.read("results")

@@ -7,7 +7,7 @@ from fedoperator.owner.page.values import Outcome, SitePage
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Code, Exact, Raw, element, join
 from fedoperator.report.html.widgets import paragraph
-from fedoperator.verdicts import comparison, gain, gain_text
+from fedoperator.verdicts import comparison, gain, gain_text, model_choice
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import PASSAGES_HINT, Memorization
@@ -89,6 +89,9 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
     scores = outcome.scores[participant]
     titles = {"initial": "Before training#"} if scores.initial else {}
     titles |= {"alone": "Alone#", "together": "Together#"}
+    if scores.adapted:
+        titles["adapted"] = "Adapted#"
+    advice = model_choice.advise(participant, scores, outcome.criterion)
     headers = ("Score", *titles.values(), "Verdict")
     rows: list[list[Cell]] = [
         [row.metric, *map(Exact, row.values), _name_verdict(scores, row.metric, outcome.criterion)]
@@ -100,6 +103,7 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
         [
             element("p", verdict, class_=f"big verdict {finding.tone}"),
             paragraph(finding.text),
+            paragraph(element("b", advice)) if advice else None,
             paragraph(gain_text.describe_constant(scores.constant)) if scores.constant else None,
             markup.table(key, caption, headers, rows) if rows else None,
             _render_repeats(outcome, participant),

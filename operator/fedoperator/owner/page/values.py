@@ -13,9 +13,9 @@ from fedoperator.report.html.forms import RequestForm
 from fedoperator.sites.records.consent.change import Change
 from fedoperator.sites.records.consent.layout import Row
 from fedoperator.sites.records.consent.overview import Overview
+from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.guarantee import Guarantee
 from fedoperator.verdicts.main_metric import Criterion
-from fedoperator.verdicts.measured import Measured
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -211,7 +211,7 @@ class Outcome:
     has_failed: bool = False
     round: int = 0
     subject: str = ""
-    scores: Mapping[str, Measured]
+    scores: Mapping[str, OwnScores]
     sampled_from: Mapping[str, int] = field(default_factory=dict)
     criterion: Criterion | None = None
     folder: str = ""

@@ -10,7 +10,7 @@ from fedoperator.owner.page.values import Outcome
 from fedoperator.sites.records.results import adapted, final_models, lines
 from fedoperator.sites.records.results.history import Entry, Measurements
 from fedoperator.sites.records.storage import CLAIM
-from fedoperator.verdicts.measured import Measured
+from fedoperator.verdicts.fine_tuned import OwnScores
 from fedtrain.cards import card_code
 
 END_PHASES = ("Succeeded", "Failed")
@@ -57,7 +57,6 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         problem = f"The description of the model in {locate(path)} cannot be read."
         return Outcome(name=escape.line(path.name), uid=path.name[-8:], scores={}, problem=problem)
     goal = result.criterion
-    tuned = path.with_name(path.name + adapted.SUFFIX)
     return Outcome(
         name=escape.line(result.origin.name),
         uid=escape.line(result.uid),
@@ -69,18 +68,16 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         folder=locate(path),
         fetch="" if namespace is None else f"fedtrain site log -n {namespace} --copy {_COPY}",
         code=code or "",
-        adapted=[locate(one) for one in sorted(tuned.glob("[!.]*/"))],
+        adapted=[locate(one) for one in adapted.list_folders(path)],
     )
 
 
-def _convert(own: final_models.Figures) -> Measured:
-    initial, alone, together = (
+def _convert(own: final_models.Figures) -> OwnScores:
+    initial, alone, together, tuned = (
         {escape.line(name): value for name, value in metrics.items()}
-        for metrics in (own.initial, own.alone, own.together)
+        for metrics in (own.initial, own.alone, own.together, own.adapted)
     )
-    return Measured(
-        initial=initial, alone=alone, together=together, records=own.records, constant=own.constant
-    )
+    return replace(own.to_scores(), initial=initial, alone=alone, together=together, adapted=tuned)
 
 
 def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Outcome]:
@@ -90,7 +87,7 @@ def _list_missing(history: Mapping[str, Entry], stored: set[str]) -> Iterator[Ou
             for participant, own in entry.participants.items():
                 digest = _choose_digest(entry, own)
                 if digest in own.evaluated:
-                    scores[escape.line(participant)] = Measured(together=own.evaluated[digest])
+                    scores[escape.line(participant)] = OwnScores(together=own.evaluated[digest])
             yield Outcome(
                 name=escape.line(entry.name),
                 uid=uid,

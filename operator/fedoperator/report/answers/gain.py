@@ -9,7 +9,7 @@ from fedoperator.report.answers import result
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Raw
 from fedoperator.report.text import baselines_table, origin
-from fedoperator.verdicts import gain_text
+from fedoperator.verdicts import gain_text, model_choice
 from fedoperator.verdicts.gain import Gains, Verdict
 
 _TITLE = "Who gained over training alone?"
@@ -28,15 +28,21 @@ def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
             "this model had learned from others, so it does not show how a participant would do "
             "without ever taking part."
         )
+    scores = baselines_table.list_scores(training, records)
+    sentences = model_choice.list_advice(scores, training.spec)
+    advice = [widgets.paragraph(widgets.prose(text)) for text in sentences]
     if baselines is None or not gains.participants:
         headline, why = _explain_absence(training)
-        return widgets.card(_TITLE, widgets.answer(headline, why), markup.note(meaning), key="gain")
+        return widgets.card(
+            _TITLE, widgets.answer(headline, why), *advice, markup.note(meaning), key="gain"
+        )
     notes = " ".join([*gain_text.list_notes(gains, _MAX_ROWS), meaning])
     headline = gain_text.summarize(gains, " over continuing alone" if is_continued else "")
     return widgets.card(
         _TITLE,
         widgets.answer(headline, _summarize(gains)),
         _render_table(gains, baselines.round),
+        *advice,
         markup.element("p", widgets.prose(notes), class_="note"),
         tone=gain_text.choose_tone(gains.participants.values()),
         key="gain",

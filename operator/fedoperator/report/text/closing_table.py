@@ -1,4 +1,4 @@
-"""The short table and the verdict with which `fedtrain run` and `fedtrain watch` end."""
+"""The short table and the verdict in the summary of `run`, `watch` and `describe`."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_score, pluralize
 from fedoperator.report.text.baselines_table import TERMINAL_ROWS
-from fedoperator.verdicts import comparison, gain_text, main_metric
+from fedoperator.verdicts import comparison, gain, gain_text, main_metric
 from fedoperator.verdicts.gain import Gains
 from fedoperator.verdicts.main_metric import Goal
 from fedoperator.verdicts.measured import Measured
@@ -26,16 +26,23 @@ def format_table(
     """One metric of the models in `columns`. Of many participants, it lists the worst off."""
     names = list(rows if len(rows) <= TERMINAL_ROWS else {**gains.participants, **rows})
     headers = ["participant", "test records", *columns] + ["verdict"] * bool(gains.participants)
+    criteria = {one.criterion.metric: one.criterion for one in gains.participants.values()}
+    lacks_alone = "alone" not in columns
     cells = []
     listed = {name: rows[name] for name in names[:TERMINAL_ROWS]}
     for row in comparison.list_rows(listed, columns, metric):
         name, scores = row.participant, map(format_score, row.values)
-        count, found = rows[name].records.get("together"), gains.participants.get(name)
+        count = rows[name].records.get("together")
+        found = gains.participants.get(name)
+        if found is None and lacks_alone and metric in criteria:
+            found = gain.compare(rows[name], criteria[metric], "initial")
         verdict = gain_text.name_verdict(found) if found else "-"
         cells.append([name, f"{count:,}" if count else "-", *scores, verdict][: len(headers)])
     lines = [f"{metric} on each participant's own test data:", *align_columns(headers, cells)]
     if more := len(names[TERMINAL_ROWS:]):
         lines.append(f"and {pluralize(more, 'more participant')}")
+    if gains.participants and lacks_alone:
+        lines.append("These verdicts compare with INITIAL; the baseline Alone shows who gained.")
     return ["", *map(escape.line, lines)]
 
 

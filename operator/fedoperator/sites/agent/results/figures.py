@@ -24,7 +24,7 @@ from fedoperator.sites.records import base_cache, nofollow, storage
 from fedoperator.sites.records.results.final_models import Figures, list_score_caveats
 from fedoperator.sites.records.results.history import Entry, FineTuning, Measurements
 from fedoperator.sites.records.results.lines import describe_shortfall
-from fedoperator.verdicts import comparison, constant_answer, gain_text
+from fedoperator.verdicts import comparison, constant_answer, gain_text, model_choice
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
@@ -316,6 +316,9 @@ def render_section(
         for name, own in figures.items()
         if own.constant
     ]
+    for name, own in figures.items():
+        if advice := model_choice.advise(name, own.to_scores(), goal):
+            notes.append(model_card.quote(advice))
     if choice and entry.records:
         notes.append("These counts are from the site's last tasks, not from this model's round:")
     notes += [

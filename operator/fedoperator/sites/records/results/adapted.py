@@ -49,3 +49,8 @@ def store(
         card = _TENSORS_CARD.format(model_card.FINE_TUNED_NOTE)
         (copy / model_card.FILE).write_text(card, encoding="utf-8")
         copy.rename(out)
+
+
+def list_folders(result: Path) -> list[Path]:
+    """The fine-tuned models beside the shared one in the folder `result`."""
+    return sorted(result.with_name(result.name + SUFFIX).glob("[!.]*/"))

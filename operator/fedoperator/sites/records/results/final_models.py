@@ -19,6 +19,7 @@ from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.sites.records.results import lines
 from fedoperator.verdicts import gain, regression
 from fedoperator.verdicts.constant_answer import ConstantAnswer
+from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import TrainingFacts
@@ -68,9 +69,12 @@ class Figures(StatusModel):
     incomparable: list[str] = Field(default_factory=list)
     constant: ConstantAnswer | None = None
 
+    def to_scores(self) -> OwnScores:
+        scores = self.model_dump(exclude={"incomparable", "constant"})
+        return OwnScores(**scores, constant=self.constant)
+
     def judge(self, own: Criterion | None) -> gain.Gain | None:
-        scores = self.model_dump(include={"initial", "alone", "together", "records"})
-        return gain.judge(Measured(**scores, constant=self.constant), own)
+        return gain.judge(self.to_scores(), own)
 
     def find_fall(self, own: Criterion | None) -> gain.Gain | None:
         """How the final model is behind the initial one by the main metric, if it is."""
