@@ -18,12 +18,13 @@ from typing import Any
 
 import yaml
 
-from benchmarks import gain, page
+from benchmarks import page
+from benchmarks.gain import specialties
 from benchmarks.shared_noise import paired
 from benchmarks.shared_noise.runs import open_roster, read_status, run_training
 from fedoperator.api.round_status import RoundStatus
 
-HOSPITALS = {f"hospital-{n + 1}": [*gain.HOSPITALS.values()][n % 3] for n in range(10)}
+HOSPITALS = {f"hospital-{n + 1}": [*specialties.HOSPITALS.values()][n % 3] for n in range(10)}
 """The first letters of the codes in each hospital's two specialties."""
 ROUNDS = 60
 MOST_ALONE_EPOCHS = 8
@@ -48,17 +49,17 @@ def write_data(work: Path) -> dict[str, list[str]]:
     A hospital's small test file is its share of the validation records, so only `predict` reads
     the common test set.
     """
-    parts = gain.split_codes()
-    gain.write_data(work, parts)
-    training = deal_codes([code for name in gain.HOSPITALS for code in parts[name]])
+    parts = specialties.split_codes()
+    specialties.write_data(work, parts)
+    training = deal_codes([code for name in specialties.HOSPITALS for code in parts[name]])
     for name, tests in deal_codes(parts["validation"]).items():
-        gain.write_table(work / "data" / name / "train.csv", training[name])
-        gain.write_table(work / "data" / name / "test.csv", tests)
+        specialties.write_table(work / "data" / name / "train.csv", training[name])
+        specialties.write_table(work / "data" / name / "test.csv", tests)
     return training
 
 
 def make_spec(roster: str, sample_rate: float) -> dict[str, Any]:
-    spec: dict[str, Any] = yaml.safe_load((gain.EXAMPLE / "shared.yaml").read_text())["spec"]
+    spec: dict[str, Any] = yaml.safe_load((specialties.EXAMPLE / "shared.yaml").read_text())["spec"]
     del spec["evaluation"]
     spec["recipe"] |= {"loraLayers": 10, "cachePrefix": True}
     key_holders = list(HOSPITALS)[:2]
@@ -120,20 +121,21 @@ def predict(out: Path, title: str, *options: str) -> list[paired.Answer]:
 
 def compare(together: Path, hospital: str, codes: Sequence[str]) -> list[str]:
     """A sentence on how long the hospital trained alone, and a table of its three models."""
-    alone = gain.train_until_level(hospital, [hospital], together.parent, MOST_ALONE_EPOCHS)
+    alone = specialties.train_until_level(hospital, [hospital], together.parent, MOST_ALONE_EPOCHS)
     status = read_status(alone)
     assert status.best is not None
     assert status.global_model is not None
     summary = (
         f"{hospital} has {len(codes)} records. Alone, it stopped after "
-        f"{status.global_model.round / gain.ROUNDS_PER_EPOCH:g} of {MOST_ALONE_EPOCHS} epochs, "
-        f"and was best after {status.best.round / gain.ROUNDS_PER_EPOCH:g}."
+        f"{status.global_model.round / specialties.ROUNDS_PER_EPOCH:g} "
+        f"of {MOST_ALONE_EPOCHS} epochs, "
+        f"and was best after {status.best.round / specialties.ROUNDS_PER_EPOCH:g}."
     )
     models: Mapping[str, Sequence[paired.Answer]] = {
         "Shared": predict(together, "shared"),
         "Shared and fine-tuned": predict(together, hospital, f"--adapted={hospital}"),
     }
-    own_labels = [gain.SPECIALTIES[code[0]] for code in codes]
+    own_labels = [specialties.SPECIALTIES[code[0]] for code in codes]
     baseline = predict(alone, "alone", "--round=best")
     return [summary, paired.format_table(models, baseline, own_labels)]
 

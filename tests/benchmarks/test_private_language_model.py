@@ -1,11 +1,11 @@
 """The ten hospitals of the private benchmark, and the scores on a hospital's own mix of cases."""
 
-from benchmarks import gain
+from benchmarks.gain import specialties
 from benchmarks.shared_noise import language_model, paired
 
 
 def test_each_record_goes_to_one_hospital_and_mostly_to_a_specialist():
-    codes = [f"{letter}{number}" for letter in gain.SPECIALTIES for number in range(300)]
+    codes = [f"{letter}{number}" for letter in specialties.SPECIALTIES for number in range(300)]
     dealt = language_model.deal_codes(codes)
     assert sorted(code for own in dealt.values() for code in own) == sorted(codes)
     for name, letters in language_model.HOSPITALS.items():

@@ -25,7 +25,7 @@ from fedoperator.cli import main as command
 from fedoperator.verdicts import gain
 from fedoperator.verdicts.measured import Measured
 
-EXAMPLE = Path(__file__).parents[1] / "examples" / "02-lora-llm"
+EXAMPLE = Path(__file__).parents[2] / "examples" / "02-lora-llm"
 _PREPARE = runpy.run_path(str(EXAMPLE / "prepare.py"))
 SPECIALTIES: Mapping[str, str] = _PREPARE["SPECIALTIES"]
 HOSPITALS: Mapping[str, str] = _PREPARE["HOSPITALS"]
@@ -180,7 +180,3 @@ def main() -> None:
     sizes |= dict.fromkeys(("together", "pooled"), sum(sizes.values()))
     heading = [f"# Together, alone and pooled, {today}", began, page.versions(["torch", "peft"])]
     page.write(f"{today}-gain.md", [*heading, format_table(results, sizes)])
-
-
-if __name__ == "__main__":
-    main()

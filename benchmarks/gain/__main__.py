@@ -1,0 +1,3 @@
+from benchmarks.gain.specialties import main
+
+main()
