@@ -110,6 +110,51 @@ def test_no_participant_delays_it_beyond_the_deadline():
     assert cluster.training.status.phase == "Succeeded"
 
 
+def with_a_long_fine_tuning(length, parameters):
+    return at_the_last_phase(
+        quorum={"minimum": 1, "deadline": "10m"},
+        recipe={"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}, **length},
+        personalization={"fineTune": {"parameters": parameters}},
+    )
+
+
+def list_states(cluster):
+    return {task.name: task.state for task in cluster.settle().round(2).status.personalization}
+
+
+@pytest.mark.parametrize(
+    ("length", "parameters", "minutes"),
+    [
+        ({"epochs": 0.2}, {"epochs": 2}, 100),
+        ({"epochs": 0.3}, {"epochs": 2.1}, 70),
+        ({"steps": 10, "batchSize": 8}, {"steps": 50, "batchSize": 4}, 30),
+        ({"epochs": 1}, {"epochs": 0.1}, 10),
+        ({"epochs": 0.2}, {"steps": 50}, 10),
+    ],
+)
+def test_a_recipe_gets_a_deadline_for_each_round_of_work(length, parameters, minutes):
+    cluster = with_a_long_fine_tuning(length, parameters)
+    cluster.mark_ready(cluster.task("north", Role.PERSONALIZE))
+    cluster.settle().advance_time(minutes=minutes - 1)
+    assert list_states(cluster)["north"] == "Running"
+    cluster.advance_time(minutes=2)
+    assert list_states(cluster)["north"] == "Late"
+
+
+def test_long_fine_tunings_can_take_turns_on_one_node():
+    cluster = with_a_long_fine_tuning({"epochs": 0.2}, {"epochs": 2})
+    tasks = cluster.active_tasks(Role.PERSONALIZE)
+    for task in tasks[1:]:
+        cluster.fail_to_start(task, "Unschedulable")
+    for task in tasks:
+        cluster.mark_ready(task)
+        cluster.settle().advance_time(minutes=90)
+        assert "Late" not in list_states(cluster).values()
+        cluster.succeed(task)
+        cluster.settle()
+    assert set(list_states(cluster).values()) == {"Reported"}
+
+
 def test_a_failure_that_counts_is_tried_again():
     cluster = at_the_last_phase(retries=1)
     cluster.fail(cluster.task("north", Role.PERSONALIZE))

@@ -398,6 +398,13 @@ class TrainingSpec(Model):
             built["learningRate"] /= recipe_fine_tuning.PRIVATE_SLOWDOWN
         return built
 
+    @property
+    def fine_tune_rounds(self) -> float | None:
+        """How many rounds train on as many records as a recipe's fine-tuning, if that is known."""
+        if self.recipe is None or self.fine_tune is None or self.shares_noise:
+            return None
+        return recipe_fine_tuning.compare_lengths(self.fine_tune_parameters, self.script_parameters)
+
 
 class Training(StatusModel):
     """A FederatedTraining as read from the cluster: identity, spec and status."""

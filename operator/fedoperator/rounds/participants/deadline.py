@@ -13,6 +13,7 @@ silent, whose output may be finished. See also `outages`, `common.pauses`, and `
 that never start or that miss an evaluation.
 """
 
+import math
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
@@ -135,6 +136,18 @@ def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
     return OPENING_TIMEOUT if role is Role.OPEN else None
 
 
+def _stretch_for_fine_tuning(
+    context: Context, role: Role, task: TaskStatus, limit: timedelta
+) -> timedelta:
+    """A fine-tuning gets a deadline for each round's worth of its records. So does one that lacks
+    room, because it may be waiting for another to end."""
+    is_busy = task.state == "Running" or task.reason in LACKING_ROOM
+    if role is not Role.PERSONALIZE or not is_busy:
+        return limit
+    rounds = min(context.spec.fine_tune_rounds or 1, _LONGEST / limit)
+    return limit * math.ceil(rounds)
+
+
 def _clock_ends_at(
     context: Context, rnd: FederatedRound, role: Role, task: TaskStatus
 ) -> datetime | None:
@@ -155,6 +168,7 @@ def _clock_ends_at(
     if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
         # The task trains all rounds, and then evaluates.
         limit = min(limit * (status.global_model.round + 1), _LONGEST)
+    limit = _stretch_for_fine_tuning(context, role, task, limit)
     if start is None:
         return None
     if context.find_site_job(role, rnd.spec.round, task) is None:
@@ -207,6 +221,7 @@ def _allow_for_turn(
     # A pod that has just got its node no longer has a reason.
     if task.state != "Invited" or task.reason not in ("", *LACKING_ROOM):
         return due
+    limit = _stretch_for_fine_tuning(context, role, task, limit)
     if context.last_freed_at is not None:
         due = max(due, context.find_end(context.last_freed_at, limit))
     if context.now < due:
@@ -349,6 +364,8 @@ def _mark_late(
             text += " after the quorum had reported"
     elif role is Role.ALONE:
         text += " for each round and the evaluation"
+    elif role is Role.PERSONALIZE and (context.spec.fine_tune_rounds or 1) > 1:
+        text += " for each round's worth of its records"
     if role is Role.OPEN:
         text = f"not opened within {_time_limit(role, context.spec.quorum)}"
     is_slow = task.reason in (DOWNLOADING, *_MOVING)
