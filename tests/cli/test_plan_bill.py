@@ -58,6 +58,21 @@ def test_epochs_and_evaluations_are_priced_by_their_records(plan):
     assert cost["share"] == pytest.approx(seconds["steps"] / sum(seconds.values()))
 
 
+@pytest.mark.parametrize(("pods", "start"), [("Resident", 0), ("PerRound", 60 + 16.06)])
+def test_fine_tuning_is_priced_by_its_records(plan, pods, start):
+    tuning = {"fineTune": {"parameters": {"epochs": 2}}}
+    cost = price(plan, pods=pods, personalization=tuning)
+    steps, evaluations = 2 * 47_500 * 400 / 40_000, 2 * 2500 * 400 / 80_000
+    assert cost["seconds"]["fine-tuning"] == pytest.approx(start + steps + evaluations, abs=0.1)
+
+
+@pytest.mark.parametrize(("length", "is_priced"), [("epochs", True), ("steps", False)])
+def test_a_fine_tuning_is_priced_or_named_as_left_out(plan, length, is_priced):
+    bill = read(plan, *WORK, personalization={"fineTune": {"parameters": {length: 2}}})["bill"]
+    assert ("fine-tuning" in bill["cost"]["seconds"]) == is_priced
+    assert ("personalization.fineTune" in bill["not_counted"]) != is_priced
+
+
 def test_the_share_of_computing_leaves_evaluations_out(plan):
     assert read(plan, *WORK, evaluation={})["round"] == read(plan, *WORK)["round"]
 

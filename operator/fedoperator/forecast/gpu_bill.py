@@ -13,7 +13,9 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import gpu_fit, round_time
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.round_time import RoundTime
+from fedoperator.rounds.scores import personalization
 from fedoperator.verdicts.waiting import Waiting, sum_waiting
+from fedtrain.contract import Role
 
 EVALUATION_SPEEDUP = 2
 """An evaluation has no backward pass, which is about half of a step with LoRA."""
@@ -21,6 +23,7 @@ EVALUATION_SPEEDUP = 2
 _STEPS, _STARTS, _BASE = "steps", "start pods", "load the base model"
 _BETWEEN, _CHECKPOINTS = "between rounds", "checkpoints"
 _EVALUATIONS, _ALONE = "evaluations", "the baseline Alone"
+_FINE_TUNING = "fine-tuning"
 _HOUR = 3600
 _NOTICEABLE_SHARE = 0.01
 
@@ -52,7 +55,7 @@ class Cost:
 
     Attributes:
         seconds: the parts of the time for which they are rented.
-        share: the part of `gpu_hours` that is spent in the rounds' steps.
+        share: the part of `gpu_hours` that is spent in the steps of the rounds and of fineTune.
         saving: the single change that saves the most, unless that is next to nothing.
     """
 
@@ -107,6 +110,8 @@ def estimate_cost(spec: TrainingSpec, needs: Forecast, times: Durations, disk: f
         needs.invited_share.get(name, 0) * sum_gpus(spec, [one]) * times.steps[name]
         for name, one in spec.by_name.items()
     )
+    for name, one in spec.by_name.items():
+        in_steps += (spec.fine_tune_rounds or 0) * sum_gpus(spec, [one]) * times.steps[name]
     savings = []
     for change, saved in _list_shortcuts(spec, needs, times, disk):
         savings.append(Saving(change, gpus * saved / _HOUR))
@@ -162,8 +167,19 @@ def _time_parts(spec: TrainingSpec, needs: Forecast, times: Durations) -> dict[s
         _BETWEEN: spec.rounds * between,
         _CHECKPOINTS: spec.rounds * rnd.checkpoints * rnd.checkpoint,
         _EVALUATIONS: evaluations * times.evaluation,
+        _FINE_TUNING: _time_fine_tuning(spec, times),
         _ALONE: alone,
     }
+
+
+def _time_fine_tuning(spec: TrainingSpec, times: Durations) -> float:
+    """The slowest participant's steps, and its evaluations before and after them."""
+    if spec.fine_tune_rounds is None:
+        return 0
+    seconds = spec.fine_tune_rounds * times.round.training + 2 * times.evaluation
+    if spec.pods != "Resident" or personalization.needs_own_pods(spec, Role.PERSONALIZE):
+        seconds += round_time.POD_START_SECONDS + times.base
+    return seconds
 
 
 def _count_awaited_evaluations(spec: TrainingSpec, needs: Forecast) -> int:

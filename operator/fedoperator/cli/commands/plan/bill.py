@@ -300,7 +300,7 @@ def _list_omissions(spec: TrainingSpec, given: Inputs) -> Iterator[str]:
         yield "the sites' transfers"
     if spec.key_holders:
         yield "secure aggregation"
-    if spec.fine_tune is not None:
+    if spec.fine_tune is not None and spec.fine_tune_rounds is None:
         yield "personalization.fineTune"
     if spec.evaluation is None:
         return
