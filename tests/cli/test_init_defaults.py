@@ -117,3 +117,13 @@ def test_with_a_budget_no_metric_is_named_because_the_scores_stay_private(init):
     records = [{"prompt": f"case {n}", "completion": "AB"[n % 2]} for n in range(30)]
     init(write_records(records), "--epsilon=3", "--one-record-per-person")
     assert "keep" not in read_spec()
+
+
+@pytest.mark.parametrize(
+    ("flags", "every", "weight"),
+    [([], 3, None), (["--rounds=2"], 2, None), (["--epochs=5"], 3, {"by": "Uniform"})],
+)
+def test_a_classifier_gets_a_curve_and_counts_size_once(init, flags, every, weight):
+    init(write_records({"text": f"case {n}", "label": "AB"[n % 2]} for n in range(30)), *flags)
+    assert read_spec()["evaluation"]["every"] == every
+    assert read_spec().get("weight") == weight

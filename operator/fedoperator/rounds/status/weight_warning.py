@@ -16,7 +16,8 @@ from fedtrain import contract
 CONDITION = "WeightWarning"
 REASON = "UnequalWeights"
 
-_MAX_RATIO = 3
+MAX_RATIO = 3
+"""Participants whose sizes differ by more than this factor are very unequal."""
 
 
 def get_condition(status: TrainingStatus) -> Condition | None:
@@ -70,7 +71,7 @@ def _describe_imbalance(spec: TrainingSpec, rnd: FederatedRound) -> str | None:
     large = max(weights, key=lambda name: weights[name])
     small = min(weights, key=lambda name: weights[name])
     ratio = weights[large] / weights[small]
-    if ratio <= _MAX_RATIO:
+    if ratio <= MAX_RATIO:
         return None
     remedy = "set weight: {by: Uniform}"
     if spec.fine_tune is None:

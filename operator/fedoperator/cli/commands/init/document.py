@@ -23,8 +23,11 @@ from fedoperator.cli.commands.init.memory import (
     read_size,
 )
 from fedoperator.cli.commands.init.tuning import (
+    are_unequal,
     choose_alone_epochs,
+    choose_balance,
     choose_check,
+    choose_curve,
     choose_lora_rate,
     choose_tagger_rate,
     choose_tuning,
@@ -69,6 +72,8 @@ _COMMENTS = {
     "spec.evaluation.memorization": "checks only a sample; raise it before a release",
     "spec.keep": "so that you can choose among the checked models",
     "spec.adapters": "LoRA; leave out to train all weights",
+    "spec.weight": "with epochs, size already counts in the steps",
+    "spec.personalization": "each participant also gets a model of its own, on its scratch claim",
     "spec.privacy.rehearsal": "throwaway keys, so the model has no guarantee",
     "spec.privacy.keyHolders": "both must help to open a round's sum",
     "spec.quorum": "updates that a round needs; raise it with new members",
@@ -76,8 +81,8 @@ _COMMENTS = {
 }
 _BLOCKS = {"metadata", "spec", "spec.model", "spec.recipe", "spec.recipe.data", "spec.privacy"}
 _ORDER = (
-    *("rounds", "pods", "model", "recipe", "adapters", "privacy", "strategy", "quorum"),
-    *("evaluation", "keep", "participants", "exchange"),
+    *("rounds", "pods", "model", "recipe", "adapters", "privacy", "strategy", "weight"),
+    *("personalization", "quorum", "evaluation", "keep", "participants", "exchange"),
 )
 _WIDTH, _COMMENT_COLUMN = 100, 42
 
@@ -196,12 +201,17 @@ def _tune(
         kept = {k: v for k, v in tuning.get("recipe", {}).items() if k not in ("epochs", "steps")}
         tuning = tuning | {"recipe": length | kept}
     elif generates and options.epsilon is None:
-        tuning["recipe"]["epochs"] = limit_epochs(tuning["recipe"]["epochs"], tuning["rounds"])
+        tuning["recipe"]["epochs"] = limit_epochs(
+            tuning["recipe"]["epochs"], tuning["rounds"], fine_tunes=are_unequal(records)
+        )
     elif generates and _has_alone(options, result):
         tuning["recipe"]["epochs"] = choose_alone_epochs(tuning["rounds"])
     if options.epsilon is None:
         tests = [share.test for share in result.shares]
         tuning = _merge(tuning, choose_check(result.recipe, tests, tuning["rounds"]))
+        tuning = _merge(tuning, choose_curve(result.recipe, tuning["rounds"]))
+        if epochs := tuning["recipe"].get("epochs"):
+            tuning |= choose_balance(result.recipe, records, epochs * tuning["rounds"])
         if result.has_label_answers:  # chrF would favor a model that gives the longer labels.
             tuning = _merge(tuning, {"keep": {"metric": "accuracy"}})
         if RECIPES[result.recipe].has_tags:
@@ -301,8 +311,10 @@ def _build_spec(result: SplitResult, choices: Choices) -> dict[str, Any]:
             "roster": result.roster,
             "keyHolders": names[:2],
         }
-        for one in spec["participants"]:
+    for one in spec["participants"]:
+        if choices.epsilon is not None or "personalization" in choices.tuning:
             one["scratch"] = {"claimName": f"{one['name']}-scratch"}
+        if choices.epsilon is not None:
             one["identity"] = {"secretName": one["name"]}
     return spec
 

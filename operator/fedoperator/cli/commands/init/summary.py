@@ -55,6 +55,7 @@ def describe(
         yield guarantee.REHEARSED
     else:
         yield from _describe_length(result, choices, preview)
+    yield from _describe_fine_tuning(choices)
     if len(result.shares) == 1:
         yield "To compare this pooled baseline with a federation, give both the same --epochs."
     yield from _describe_check(result, choices)
@@ -166,6 +167,16 @@ def _describe_length(
         yield from warnings
 
 
+def _describe_fine_tuning(choices: Choices) -> Iterator[str]:
+    if personalization := choices.tuning.get("personalization"):
+        epochs = personalization["fineTune"]["parameters"]["epochs"]
+        unit = "epoch" if epochs == 1 else "epochs"
+        yield (
+            "Their sizes differ widely, so each then fine-tunes the shared model for itself, for "
+            f"{epochs:g} {unit} (spec.personalization)."
+        )
+
+
 def _describe_labels(result: SplitResult) -> Iterator[str]:
     if not result.labels:
         return
@@ -196,6 +207,9 @@ def _list_commands(result: SplitResult, choices: Choices, manifest: Path) -> Ite
     base = f" --base {_quote(choices.model_folder)}" if choices.model_folder else ""
     prompts = " --text COLUMN" if result.is_plain_text else ""
     yield f"  fedtrain predict {out} NEW_FILE{prompts}{base}"
+    if "personalization" in choices.tuning:
+        smallest = min(result.shares, key=lambda share: share.train)
+        yield f"  fedtrain predict {out} NEW_FILE{prompts}{base} --adapted {smallest.name}"
     yield "To train with others at their own sites, see `fedtrain site invite --help`."
     yield "Or upload the folders to a cluster, whose administrators can then read them:"
     yield f"  fedtrain apply {file} \\"

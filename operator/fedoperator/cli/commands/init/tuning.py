@@ -11,6 +11,7 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
+from fedoperator.rounds.status.weight_warning import MAX_RATIO
 from fedtrain.contract import MOST_EPOCHS, RECIPES, SHARED_NOISE_ALONE_ROUNDS, RecipeInfo
 
 _GENERATED_ANSWERS = 100
@@ -21,6 +22,9 @@ _MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
 """The learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
 _TAGGER_RATE, _TAGGER_WIDTH = 0.0004, 384
 """The same for all weights of a tagger, and MiniLM."""
+_UNEQUAL_ROUNDS = 10
+_FINE_TUNING_EPOCHS = 2
+_HEAD_EVALUATION_EVERY = 3
 
 
 def choose_tuning(
@@ -58,9 +62,37 @@ def choose_check(recipe: str, tests: Sequence[int], rounds: int) -> dict[str, An
     }
 
 
-def limit_epochs(epochs: float, rounds: int) -> float:
-    """The `epochs` of a language model's round, but at most `MOST_EPOCHS` in all `rounds`."""
-    return _round_down(min(epochs, MOST_EPOCHS / rounds), digits=3)
+def choose_curve(recipe: str, rounds: int) -> dict[str, Any]:
+    """The part of `spec` that evaluates a frozen head often, since its features are cached."""
+    if "freezeBase" not in RECIPES[recipe].settings:
+        return {}
+    return {"evaluation": {"every": min(rounds, _HEAD_EVALUATION_EVERY)}}
+
+
+def choose_balance(recipe: str, records: Sequence[int], epochs: float) -> dict[str, Any]:
+    """The part of `spec` that serves small participants if all rounds together have `epochs`.
+
+    A large participant takes more steps, so it must not also get more weight. Even then, the shared
+    model may miss a small one's own cases, which fine-tuning learns. That can double the work, so
+    participants of similar size go without it.
+    """
+    spec: dict[str, Any] = {"weight": {"by": "Uniform"}}
+    own_epochs = round(min(epochs, MOST_EPOCHS - epochs), 9)
+    if RECIPES[recipe].generates and are_unequal(records) and own_epochs > 0:
+        parameters = {"epochs": _round_down(own_epochs, digits=3), "schedule": "Linear"}
+        spec["personalization"] = {"fineTune": {"parameters": parameters}}
+    return spec
+
+
+def are_unequal(records: Sequence[int]) -> bool:
+    return max(records) > MAX_RATIO * min(records)
+
+
+def limit_epochs(epochs: float, rounds: int, *, fine_tunes: bool = False) -> float:
+    """The `epochs` of a language model's round, but at most `MOST_EPOCHS` in all `rounds` and the
+    fine-tuning."""
+    most = MOST_EPOCHS - _FINE_TUNING_EPOCHS if fine_tunes else MOST_EPOCHS
+    return _round_down(min(epochs, most / rounds), digits=3)
 
 
 def choose_alone_epochs(rounds: int) -> float:
@@ -130,6 +162,9 @@ def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
     length = _choose_length(records, batch=batch, most_steps=10)
     epochs = length.get("epochs") or length["steps"] * batch / max(1, statistics.mean(records))
     recipe = {"epochs": limit_epochs(epochs, rounds), "batchSize": batch}
+    is_brief_trial = rounds * epochs < 1
+    if are_unequal(records) and not is_brief_trial:
+        rounds = _UNEQUAL_ROUNDS  # A small participant may take only one step in each.
     return {
         "rounds": rounds,
         "recipe": recipe | {"learningRate": _MEASURED_RATE},

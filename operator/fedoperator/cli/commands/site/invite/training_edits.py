@@ -48,6 +48,8 @@ def edit(found: Manifest, options: argparse.Namespace) -> list[str]:
     if count < MIN_QUORUM and (spec.get("privacy") or {}).get("rehearsal"):
         _leave_shared_noise(spec)
     if options.epsilon is not None:
+        if project_folders.is_project(found.training):
+            _drop_equal_weights(spec)
         _set_budget(spec, options.epsilon)
     if options.earlier:
         _continue_from(found.training, options.earlier)
@@ -110,6 +112,12 @@ def _set_person(spec: Spec, options: argparse.Namespace) -> None:
         data["oneRecordPerPatient"] = True
     elif options.epsilon and not (columns.get("patient") or data.get("oneRecordPerPatient")):
         raise UsageError(project.NEEDS_PERSON)
+
+
+def _drop_equal_weights(spec: Spec) -> None:
+    """`init` chose them for a training without noise, of which a small site's update has most."""
+    if not spec.get("privacy") and spec.get("weight") == {"by": "Uniform"}:
+        del spec["weight"]
 
 
 def _set_budget(spec: Spec, epsilon: float) -> None:
