@@ -113,7 +113,10 @@ def _read_participant(
     }
     has_model = "adapted" not in errors and model.is_dir()
     return LocalFigures(
-        **metrics,
+        initial=metrics["initial"],
+        alone=metrics["alone"],
+        together=metrics["together"],
+        adapted=metrics["adapted"],
         records=records,
         tallies=tally_line(_find_line(home / contract.LOCAL_LABELS_FILE, number)),
         epsilon=epsilon,
