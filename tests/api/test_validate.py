@@ -33,6 +33,8 @@ def judge(tmp_path, capsys):
 
 
 def test_a_valid_training_is_called_valid(judge, the_design_example) -> None:
+    for one in the_design_example["spec"]["participants"]:  # which keep their fine-tuned models
+        one.setdefault("scratch", {"claimName": f"{one['name']}-work"})
     lines = ["digits is valid: 10 rounds with 3 participants"]
     assert judge(the_design_example) == (0, lines)
 

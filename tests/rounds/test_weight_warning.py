@@ -4,7 +4,7 @@ import pytest
 
 from fedoperator.cli.commands import describe
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.status.weight_warning import REASON
+from fedoperator.rounds.participants.weight_warning import REASON
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import a_cluster, with_a_budget
 

@@ -8,4 +8,5 @@
 - `outages`: why a deadline waits while a site's last report is outdated.
 - `quarantine`: who is left out after failing in several rounds in a row.
 - `contributions`: whose updates the global model contains, and whose it lacks.
+- `weight_warning`: when a large participant outweighs a small one twice over.
 """

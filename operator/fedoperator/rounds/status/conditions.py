@@ -11,7 +11,7 @@ from fedoperator.api.status import Phase, TrainingStatus
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.output import output_check
-from fedoperator.rounds.status import weight_warning
+from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.status.training_phase import SUSPENDED
 
 

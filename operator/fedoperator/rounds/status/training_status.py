@@ -10,15 +10,9 @@ from fedoperator.api.training import Training
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.jobs import queueing
 from fedoperator.rounds.model import model_fetch
-from fedoperator.rounds.participants import contributions, quarantine
+from fedoperator.rounds.participants import contributions, quarantine, weight_warning
 from fedoperator.rounds.privacy import guarantee_status, privacy_budget
-from fedoperator.rounds.status import (
-    conditions,
-    result_fields,
-    status_fields,
-    training_phase,
-    weight_warning,
-)
+from fedoperator.rounds.status import conditions, result_fields, status_fields, training_phase
 
 
 def build(context: Context, rounds: Rounds) -> TrainingStatus:

@@ -29,6 +29,7 @@ from fedoperator.cli.commands.init.tuning import (
     choose_check,
     choose_curve,
     choose_lora_rate,
+    choose_rounds,
     choose_tagger_rate,
     choose_tuning,
     limit_epochs,
@@ -192,8 +193,11 @@ def _tune(
     generates = RECIPES[result.recipe].generates
     records = count_records(result, preview)
     tuning = choose_tuning(result.recipe, records, len(result.labels), options.epsilon)
-    if options.rounds:
-        tuning = _merge(tuning, {"rounds": options.rounds, "evaluation": {"every": options.rounds}})
+    rounds = options.rounds
+    if not rounds and generates and options.epsilon is None and not options.steps:
+        rounds = choose_rounds(records, tuning["rounds"], tuning["recipe"]["epochs"])
+    if rounds:
+        tuning = _merge(tuning, {"rounds": rounds, "evaluation": {"every": rounds}})
     if options.steps or options.epochs:
         length = {"steps": options.steps}
         if options.epochs:

@@ -11,7 +11,7 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
-from fedoperator.rounds.status.weight_warning import MAX_RATIO
+from fedoperator.rounds.participants.weight_warning import MAX_RATIO
 from fedtrain.contract import MOST_EPOCHS, RECIPES, SHARED_NOISE_ALONE_ROUNDS, RecipeInfo
 
 _GENERATED_ANSWERS = 100
@@ -67,6 +67,12 @@ def choose_curve(recipe: str, rounds: int) -> dict[str, Any]:
     if "freezeBase" not in RECIPES[recipe].settings:
         return {}
     return {"evaluation": {"every": min(rounds, _HEAD_EVALUATION_EVERY)}}
+
+
+def choose_rounds(records: Sequence[int], rounds: int, epochs: float) -> int:
+    """A language model's `rounds` of `epochs` each, or more for a small participant's sake."""
+    is_brief_trial = rounds * epochs < 1
+    return _UNEQUAL_ROUNDS if are_unequal(records) and not is_brief_trial else rounds
 
 
 def choose_balance(recipe: str, records: Sequence[int], epochs: float) -> dict[str, Any]:
@@ -162,9 +168,6 @@ def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
     length = _choose_length(records, batch=batch, most_steps=10)
     epochs = length.get("epochs") or length["steps"] * batch / max(1, statistics.mean(records))
     recipe = {"epochs": limit_epochs(epochs, rounds), "batchSize": batch}
-    is_brief_trial = rounds * epochs < 1
-    if are_unequal(records) and not is_brief_trial:
-        rounds = _UNEQUAL_ROUNDS  # A small participant may take only one step in each.
     return {
         "rounds": rounds,
         "recipe": recipe | {"learningRate": _MEASURED_RATE},

@@ -11,7 +11,7 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
 from fedoperator.cli.commands.init import project
-from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_tuning
+from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_curve, choose_tuning
 from fedoperator.cli.commands.site.invite import conflicts
 from fedoperator.client import invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
@@ -49,7 +49,7 @@ def edit(found: Manifest, options: argparse.Namespace) -> list[str]:
         _leave_shared_noise(spec)
     if options.epsilon is not None:
         if project_folders.is_project(found.training):
-            _drop_equal_weights(spec)
+            _undo_open_tuning(spec)
         _set_budget(spec, options.epsilon)
     if options.earlier:
         _continue_from(found.training, options.earlier)
@@ -114,10 +114,15 @@ def _set_person(spec: Spec, options: argparse.Namespace) -> None:
         raise UsageError(project.NEEDS_PERSON)
 
 
-def _drop_equal_weights(spec: Spec) -> None:
-    """`init` chose them for a training without noise, of which a small site's update has most."""
-    if not spec.get("privacy") and spec.get("weight") == {"by": "Uniform"}:
+def _undo_open_tuning(spec: Spec) -> None:
+    """Take back what `init` has chosen only because the training had no privacy budget."""
+    if spec.get("privacy") or not spec.get("recipe"):
+        return
+    if spec.get("weight") == {"by": "Uniform"}:  # A small site's update is now the noisiest.
         del spec["weight"]
+    has_curve = bool(choose_curve(spec["recipe"]["name"], spec["rounds"]))
+    if has_curve and spec.get("evaluation"):  # Its scores now stay at the sites.
+        spec["evaluation"]["every"] = spec["rounds"]
 
 
 def _set_budget(spec: Spec, epsilon: float) -> None:
