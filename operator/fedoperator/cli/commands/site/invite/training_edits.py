@@ -11,7 +11,7 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
 from fedoperator.cli.commands.init import project
-from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_curve, choose_tuning
+from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_tuning
 from fedoperator.cli.commands.site.invite import conflicts
 from fedoperator.client import invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
@@ -120,9 +120,8 @@ def _undo_open_tuning(spec: Spec) -> None:
         return
     if spec.get("weight") == {"by": "Uniform"}:  # A small site's update is now the noisiest.
         del spec["weight"]
-    has_curve = bool(choose_curve(spec["recipe"]["name"], spec["rounds"]))
-    if has_curve and spec.get("evaluation"):  # Its scores now stay at the sites.
-        spec["evaluation"]["every"] = spec["rounds"]
+    if spec["recipe"].get("freezeBase") and spec.get("evaluation") and "rounds" in spec:
+        spec["evaluation"]["every"] = spec["rounds"]  # The curve's scores now stay at the sites.
 
 
 def _set_budget(spec: Spec, epsilon: float) -> None:
