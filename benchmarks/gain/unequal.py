@@ -107,8 +107,9 @@ def measure(data: Path, work: Path) -> list[str]:
     settings = list(compare_settings(draws[0]))
 
     rows = [["Member", "Records", *COLUMNS, *(" - ".join(pair) for pair in LEADS)]]
-    for group in draws[1:]:
-        rows += score_members(group, train_federations(group) | train_rivals(group))
+    rows += score_members(draws[1], train_federations(draws[1]) | train_rivals(draws[1]))
+    for group in draws[2:]:
+        rows += score_members(group, train_federations(group))
 
     dealt = members.split_same_topics(data / "banking77", len(draws))
     control = Group(members=dealt, metric="accuracy", work=work / "control")
