@@ -312,7 +312,9 @@ def test_the_card_of_a_fine_tuned_model_says_so(begun: Any, tmp_path: Path) -> N
         rnd.submit(samples=1)
     (folder,) = begun.scratch.rglob("personal/*")
     assert main(["export", str(folder), str(tmp_path / "out")]) == 0
-    assert "this model is not private" in (tmp_path / "out" / "README.md").read_text()
+    card = (tmp_path / "out" / "README.md").read_text()
+    assert "this model is not private" in card
+    assert "hold the model already" not in card
 
 
 def test_the_last_phase_has_the_own_layers_and_the_personal_model(begun: Any) -> None:

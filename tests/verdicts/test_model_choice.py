@@ -35,3 +35,10 @@ def test_it_must_beat_the_shared_model_and_not_trail_the_initial_one(own, ending
 def test_many_participants_are_counted():
     rows = dict.fromkeys("abcdefg", score(together=0.23, adapted=0.84))
     assert "2 more participants" in model_choice.list_advice(rows, None)[5]
+
+
+def test_a_participant_whose_fine_tuning_did_harm_is_told():
+    rows = {"north": score(together=0.8), "south": score(together=0.81, adapted=0.75)}
+    (line,) = model_choice.list_advice(rows, None)
+    assert "south" in line
+    assert "north" not in line

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from fedoperator.common.formatting import pluralize
+from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.verdicts import gain, gain_text
 from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.gain import Gain, Verdict
@@ -49,11 +49,15 @@ def advise(name: str, own: OwnScores, goal: Goal) -> str:
 
 
 def list_advice(rows: Mapping[str, OwnScores], goal: Goal) -> list[str]:
-    """The sentences for the first few participants, and how they get their models."""
+    """Who need not take a fine-tuned model, the first few who should, and how they get theirs."""
     names = [name for name, own in rows.items() if find_lead(own, goal)]
+    lines = []
+    if others := [name for name, own in rows.items() if _has_both(own, goal) and name not in names]:
+        who = join_first(others, _MAX_NAMES)
+        lines.append(f"These scores give {who} no reason to take a fine-tuned model.")
     if not names:
-        return []
-    lines = [advise(name, rows[name], goal) for name in names[:_MAX_NAMES]]
+        return lines
+    lines += [advise(name, rows[name], goal) for name in names[:_MAX_NAMES]]
     if more := len(names[_MAX_NAMES:]):
         lines.append(f"So should {pluralize(more, 'more participant')}.")
     lines.append(
@@ -61,3 +65,8 @@ def list_advice(rows: Mapping[str, OwnScores], goal: Goal) -> list[str]:
         "a site already has its own."
     )
     return lines
+
+
+def _has_both(own: OwnScores, goal: Goal) -> bool:
+    """Whether the shared and the fine-tuned model have a score whose direction is known."""
+    return gain.judge(Measured(alone=own.together, together=own.adapted), goal) is not None

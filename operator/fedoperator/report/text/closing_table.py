@@ -42,7 +42,9 @@ def format_table(
     if more := len(names[TERMINAL_ROWS:]):
         lines.append(f"and {pluralize(more, 'more participant')}")
     if gains.participants and lacks_alone:
-        lines.append("These verdicts compare with INITIAL; the baseline Alone shows who gained.")
+        lines.append(
+            "These verdicts compare with INITIAL; add the baseline Alone to see who gained."
+        )
     return ["", *map(escape.line, lines)]
 
 

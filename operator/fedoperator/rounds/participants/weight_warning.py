@@ -80,6 +80,6 @@ def _describe_imbalance(spec: TrainingSpec, rnd: FederatedRound) -> str | None:
             remedy += " in place of result: Best"
     return (
         f"round {rnd.spec.round}: {large} has {ratio:,.1f} times the weight of {small}, and with "
-        f"epochs more records also mean more steps, so the model may serve {small} poorly; in a "
-        f"new training, {remedy}"
+        f"epochs more records also mean more steps, so the model may serve {small} poorly; if "
+        f"its cases differ, then in a new training, {remedy}"
     )
