@@ -20,10 +20,11 @@ from fedoperator.verdicts.interval import Z_95
 
 BY_RECORDS = Setting(name="by-records", weight="Samples")
 CHOSEN = Setting(name="uniform", fine_tune={"epochs": 2, "schedule": "Linear"})
+DOUBLE_RATE = Setting(name="double-rate", recipe={"learningRate": 0.002})
 CANDIDATES = (
     CHOSEN,
     Setting(name="small-batch", recipe={"batchSize": 4}, fine_tune={"epochs": 1}),
-    Setting(name="double-rate", recipe={"learningRate": 0.002}),
+    DOUBLE_RATE,
     Setting(name="short-rounds", rounds=32),
     # With more equal steps, the small member would learn its records more than four times.
     Setting(name="three-steps", recipe={"steps": 3, "batchSize": 4}),
@@ -98,7 +99,7 @@ def format_table(rows: Sequence[Sequence[str]]) -> str:
     return "\n".join([heading, "|---" * len(rows[0]) + "|", *others])
 
 
-def measure(data: Path, work: Path) -> list[str]:
+def measure(data: Path, work: Path, tested_draws: int) -> list[str]:
     """The table of the settings, and that of the members."""
     draws = []
     for draw in range(4):
@@ -108,12 +109,16 @@ def measure(data: Path, work: Path) -> list[str]:
 
     rows = [["Member", "Records", *COLUMNS, *(" - ".join(pair) for pair in LEADS)]]
     rows += score_members(draws[1], train_federations(draws[1]) | train_rivals(draws[1]))
-    for group in draws[2:]:
+    for group in draws[2 : 1 + tested_draws]:
         rows += score_members(group, train_federations(group))
 
     dealt = members.split_same_topics(data / "banking77", len(draws))
     control = Group(members=dealt, metric="accuracy", work=work / "control")
     rows += score_members(control, train_federations(control))
+    for setting in (BY_RECORDS, CHOSEN, DOUBLE_RATE):
+        shared = control.train_together(setting)["large"]
+        accuracy = format_mean(control.score(shared, dealt["large"].validation))
+        settings.append([f"control, {setting.name}", accuracy, accuracy])
 
     dealt = members.split_medquad(data / "medquad")
     medquad = Group(members=dealt, metric="loss", work=work / "medquad")
@@ -132,10 +137,12 @@ def main() -> None:
     parser.add_argument(
         "--work", type=Path, required=True, metavar="FOLDER", help="keeps the data and the runs"
     )
+    parser.add_argument("--draws", type=int, choices=[1, 2, 3], default=3, help="of tested topics")
     options = parser.parse_args()
     today = datetime.datetime.now(datetime.UTC).date()
     heading = [f"# Unequal members, {today}", page.machine(), page.versions(["torch", "peft"])]
-    page.write(f"{today}-unequal.md", [*heading, *measure(options.data, options.work.resolve())])
+    tables = measure(options.data, options.work.resolve(), options.draws)
+    page.write(f"{today}-unequal.md", [*heading, *tables])
 
 
 if __name__ == "__main__":
