@@ -226,7 +226,7 @@ def _describe_check(origin: TrainingFacts | None, number: int, *, is_fine_tuned:
     risk = "\nA model that was trained without a privacy budget can repeat its training records."
     held = "The members of its training hold the model already."
     if is_fine_tuned:
-        held = "The other members of its training hold only the shared model."
+        held = "The members of its training hold the shared model that it began with."
     if origin is None:
         return f"{risk} The files that this card was made from record no check for that. {held}"
     count = 0 if is_fine_tuned else int(origin.metrics.get(CHECKED_PARTICIPANTS, 0))
