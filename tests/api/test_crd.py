@@ -22,6 +22,7 @@ DEFINITIONS = [
     *(crd.training_crd(), crd.round_crd(), crd.site_crd()),
     *(crd.consent_crd(), crd.allowlist_crd()),
 ]
+OVERRIDES = (".spec.participants[].trainer.", ".spec.evaluation.evaluator.trainer.")
 EACH = pytest.mark.parametrize(
     "definition", DEFINITIONS, ids=lambda one: one["spec"]["names"]["kind"]
 )
@@ -103,7 +104,20 @@ def test_status_lists_are_atomic_and_only_conditions_are_keyed(definition) -> No
 def test_every_field_explains_itself(definition) -> None:
     silent = [path for path, node in nodes(root_of(definition)) if "description" not in node]
     values = ("[]", "[*]", ".metadata")
-    assert [path for path in silent if not path.endswith(values)] == []
+    fields = [path for path in silent if not path.endswith(values)]
+    assert [path for path in fields if not path.startswith(OVERRIDES)] == []
+
+
+def test_the_trainings_definition_leaves_out_only_text_that_is_found_elsewhere() -> None:
+    served = dict(nodes(root_of(crd.training_crd())["properties"]["spec"], ".spec"))
+    whole = dict(nodes(crd.spec_schema(), ".spec"))
+    assert "example" in whole[".spec.exchange"]
+    for path, node in whole.items():
+        dropped = {"title", "example"}
+        if path.startswith(OVERRIDES):
+            dropped.add("description")
+            assert f".spec.trainer.{path.partition('.trainer.')[2]}" in served
+        assert served[path].keys() == node.keys() - dropped, path
 
 
 def test_the_docstring_of_a_field_wins_over_that_of_its_type() -> None:
@@ -296,7 +310,7 @@ def test_a_round_has_a_fixed_spec_and_a_row_of_results(kubectl) -> None:
 
 @pytest.mark.apiserver
 def test_explain_shows_the_descriptions(kubectl) -> None:
-    answer = kubectl("explain", "federatedtrainings.spec.participants.trainer.nodes")[1]
+    answer = kubectl("explain", "federatedtrainings.spec.trainer.nodes")[1]
     assert "Number of pods of one participant; 1 if left out." in answer
     assert "never leaves its owners" in kubectl("explain", "fedt")[1]
 
@@ -325,5 +339,5 @@ def test_a_description_names_the_default_because_kubectl_explain_does_not():
     assert fields[".quorum.minimum"]["description"].endswith("Default: 1.")
     assert fields[".output.dtype"]["description"].endswith("Default: fp32.")
     for path, node in fields.items():
-        if node.get("default") not in (None, {}, []):
+        if node.get("default") not in (None, {}, []) and not f".spec{path}".startswith(OVERRIDES):
             assert node["description"].count("Default: ") == 1, path

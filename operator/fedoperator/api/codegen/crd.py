@@ -1,6 +1,7 @@
 """Builds the CustomResourceDefinitions: schemas, rules between fields, and printer columns."""
 
 import json
+from collections.abc import Iterator
 
 from fedoperator.api import (
     GROUP,
@@ -82,7 +83,30 @@ def training_crd() -> Schema:
     # until an operator has seen the training.
     root["properties"]["status"]["default"] = {"observedGeneration": 0}
     root["x-kubernetes-validations"] = [*map(to_validation, cross_field.ROOT_RULES), *transitions]
+    _shrink(root["properties"]["spec"])
     return _build_crd(training.KIND, training.PLURAL, "fedt", root, _TRAINING_COLUMNS)
+
+
+def _shrink(spec: Schema) -> None:
+    """Remove what validates nothing, because client-side apply limits a CRD to 256 KiB."""
+    for node in _walk_below(spec):
+        # Only fedtrain's own messages and its reference show these.
+        node.pop("title", None)
+        node.pop("example", None)
+    participant = spec["properties"]["participants"]["items"]
+    evaluator = spec["properties"]["evaluation"]["properties"]["evaluator"]
+    for party in (participant, evaluator):
+        for node in _walk_below(party["properties"]["trainer"]):
+            node.pop("description", None)  # spec.trainer describes the same fields
+
+
+def _walk_below(node: Schema) -> Iterator[Schema]:
+    """Yield all schemas inside a schema."""
+    children = list(node.get("properties", {}).values())
+    children += [node[key] for key in ("items", "additionalProperties") if key in node]
+    for child in children:
+        yield child
+        yield from _walk_below(child)
 
 
 def round_crd() -> Schema:
