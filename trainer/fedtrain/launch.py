@@ -43,7 +43,6 @@ from fedtrain.contract import (
     MESSAGE_ENV,
     MOUNT,
     RECEIPT_FILE,
-    RECIPES,
     ROOT_ENV,
     SCRATCH_ENV,
     TASK_ENV,
@@ -53,6 +52,7 @@ from fedtrain.contract import (
     Message,
     ParticipantTask,
     Role,
+    find_recipe,
     is_local_only,
     parse_result,
 )
@@ -292,7 +292,7 @@ def skip_torchrun_agent(command: list[str], environment: MutableMapping[str, str
     """
     single = (environment.get("PET_NNODES"), environment.get("PET_NPROC_PER_NODE")) == ("1", "1")
     is_script = command[1:2] and command[1].endswith(".py")
-    is_recipe = any(command[1:3] == ["-m", recipe.module] for recipe in RECIPES.values())
+    is_recipe = find_recipe(command) is not None
     plain = Path(command[0]).name == "torchrun" and (is_script or is_recipe)
     torchrun = shutil.which(command[0], path=environment.get("PATH"))
     python = Path(torchrun).with_name("python") if torchrun else None

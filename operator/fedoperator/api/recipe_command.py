@@ -19,6 +19,7 @@ from fedtrain.contract import (
     RECIPES,
     RecipeInfo,
     check_templates,
+    find_recipe,
     is_placeholder_name,
     list_column_roles,
     list_placeholders,
@@ -26,8 +27,6 @@ from fedtrain.contract import (
 )
 
 _PROGRAMS = ("torchrun", "python", "python3")
-_NAMES: dict[tuple[str, ...], str] = {("-m", info.module): name for name, info in RECIPES.items()}
-"""The name of each recipe, by the two words that follow the program."""
 _ONE_RECORD = "--one-record-per-patient"
 _OPTIONS = ("--files", "--test-files", "--hold-out", "--column")
 _FLAGS = (_ONE_RECORD, EVALUATE_ONLY, "--lora")
@@ -43,7 +42,7 @@ def is_recipe(trainer: TrainerFields) -> bool:
 
     That is enough to choose cores and GPUs. Whatever concerns consent needs `RecipeCommand.parse`.
     """
-    return tuple(trainer.command or ())[1:3] in _NAMES
+    return find_recipe(trainer.command) is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +57,13 @@ class RecipeCommand:
         """The request's command, or None if it may be anything else than the recipe."""
         words = [] if request is None else [*(request.command or ()), *(request.args or ())]
         launcher, rest = tuple(words[:3]), iter(words[3:])
-        if launcher[1:] not in _NAMES or launcher[0] not in _PROGRAMS:
+        recipe = find_recipe(launcher)
+        if recipe is None or launcher[0] not in _PROGRAMS:
             return None
         # Kubernetes expands $(NAME) in a word, and the coordinator chooses the variables.
         if any("$(" in word for word in words):
             return None
-        own = RECIPES[_NAMES[launcher[1:]]].options.values()
+        own = RECIPES[recipe].options.values()
         flags = (*_FLAGS, *(option.name for option in own if option.kind == "flag"))
         names = (*_OPTIONS, *(option.name for option in own if option.kind != "flag"))
         options: list[tuple[str, str | None]] = []
@@ -89,7 +89,9 @@ class RecipeCommand:
     @property
     def name(self) -> str:
         """The recipe's name."""
-        return _NAMES[self.launcher[1:]]
+        name = find_recipe(self.launcher)
+        assert name is not None, "`parse` accepts only recipes"
+        return name
 
     @property
     def info(self) -> RecipeInfo:

@@ -13,7 +13,7 @@ from fedoperator.api.trainer import Resources, TrainerFields, count_accelerators
 from fedoperator.api.training import Training
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.workloads import Workload
-from fedtrain.contract import RECIPES, Role
+from fedtrain.contract import Role, find_recipe
 
 POD_SECURITY_CONTEXT: Object = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
 """The settings that the Pod Security Standard *restricted* requires of a pod."""
@@ -121,9 +121,10 @@ def add_default_resources(workload: Workload, defaults: PodDefaults) -> Workload
     if trainer is None:
         return workload
     requests = {name: n for name, n in defaults.recipe_requests.items() if parse_quantity(n)}
-    # A site knows a recipe only by its command.
-    is_recipe = any(trainer.command == build_command(name) for name in RECIPES)
-    if requests and trainer.resources is None and is_recipe:
+    # A site knows spec.recipe only by its command. A command that a user wrote gets no requests.
+    recipe = find_recipe(trainer.command)
+    is_from_spec = recipe is not None and trainer.command == build_command(recipe)
+    if requests and trainer.resources is None and is_from_spec:
         trainer = trainer.replace(resources=Resources(requests=requests))
     claimed = workload.processes_per_node if trainer.resource_claims else 0
     gpus = count_accelerators(trainer) or claimed

@@ -24,6 +24,7 @@ __all__ = [
     "count_drawn",
     "describe_excess",
     "describe_shortfall",
+    "find_recipe",
     "indent_preview",
 ]
 
@@ -376,3 +377,15 @@ COLUMN_ROLES: Mapping[str, str] = {
     role: text for info in RECIPES.values() for role, text in info.new_columns.items()
 }
 """The fields of `recipe.data.columns` besides `context` and `patient`, with their descriptions."""
+
+
+def find_recipe(command: Sequence[str] | None) -> str | None:
+    """The name of the recipe whose module a command starts, as in `torchrun -m MODULE`.
+
+    Any program and arguments will do, so that is not enough for a decision about consent.
+    """
+    after_program = list(command or ())[1:3]
+    for name, info in RECIPES.items():
+        if after_program == ["-m", info.module]:
+            return name
+    return None

@@ -13,8 +13,7 @@ from typing import Any
 
 from fedoperator.api.baseline_status import COLUMNS
 from fedoperator.api.consent_settings import SiteSettings
-from fedoperator.api.recipe import build_command
-from fedoperator.api.recipe_command import RecipeCommand
+from fedoperator.api.recipe_command import RecipeCommand, is_recipe
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
 from fedoperator.runtime.run_directory import RunDir
@@ -95,8 +94,7 @@ def _add_metrics(
     found = next(filter(None, (_parse(text, task) for text in texts)), None)
     if found is None:
         return measured.replace(unread=where)
-    is_recipe = any(offer.trainer.command == build_command(name) for name in contract.RECIPES)
-    count = count_records(found.samples, task.unit, is_recipe=is_recipe)
+    count = count_records(found.samples, task.unit, is_recipe=is_recipe(offer.trainer))
     if task.role is Role.ALONE:
         measured = _add_test_data(measured, "alone", test_data)
         return _add_count(measured.replace(alone=found.metrics), "alone", count)
