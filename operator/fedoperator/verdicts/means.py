@@ -2,8 +2,9 @@
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
+from fedoperator.api.baseline_status import COLUMNS, ParticipantScores
 from fedoperator.api.metric_names import normalize
 from fedoperator.api.training import TrainingSpec
 from fedtrain import contract
@@ -29,3 +30,12 @@ def average(metric: str, values: Mapping[str, float], weights: Mapping[str, floa
     if _PERPLEXITY.fullmatch(normalize(metric)) and all(value > 0 for value in values.values()):
         return math.prod(math.pow(value, share) for value, share in shares)
     return sum(value * share for value, share in shares)
+
+
+def select_comparable(rows: Sequence[ParticipantScores], metric: str) -> set[str]:
+    """The evaluators in the baselines' means, who have the metric for each model that anybody has.
+
+    An evaluator that is missing from only one mean would tilt the comparison.
+    """
+    models = [model for model in COLUMNS if any(metric in getattr(row, model) for row in rows)]
+    return {row.name for row in rows if all(metric in getattr(row, model) for model in models)}

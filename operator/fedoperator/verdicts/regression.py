@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from fedoperator.api.base import Model
-from fedoperator.api.baseline_status import COLUMNS, Baselines
+from fedoperator.api.baseline_status import Baselines
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import gain, main_metric, means
 from fedoperator.verdicts.measured import Measured, pool
@@ -54,7 +54,7 @@ def _drop_alone(spec: TrainingSpec, baselines: Baselines) -> Baselines:
     for metric in {name for row in rows for name in row.initial.keys() & row.together.keys()}:
         both = [row for row in rows if metric in row.initial and metric in row.together]
         samples = {row.name: (row.records or {}).get("together") for row in both}
-        if samples.keys() != _find_averaged(baselines, metric):
+        if samples.keys() != means.select_comparable(baselines.participants, metric):
             weights = means.weigh(spec, samples)
             before = {row.name: row.initial[metric] for row in both}
             after = {row.name: row.together[metric] for row in both}
@@ -91,19 +91,12 @@ def select_initial(
     averaged = {} if lacks_weights else baselines.mean.initial
     for metric, value in averaged.items():
         names = {row.name for row in later if metric in row.together or not is_together}
-        if metric not in from_counts and names <= _find_averaged(baselines, metric):
+        if metric not in from_counts and names <= means.select_comparable(rows, metric):
             initial[metric] = value
     if not later or later == [row for row in rows if row.initial]:
         counted = baselines.from_counts.initial
         initial |= {metric: value for metric, value in counted.items() if metric in from_counts}
     return initial
-
-
-def _find_averaged(baselines: Baselines, metric: str) -> set[str]:
-    """The evaluators in `baselines.mean`, who have the metric for each model that anybody has."""
-    rows = baselines.participants
-    models = [model for model in COLUMNS if any(metric in getattr(row, model) for row in rows)]
-    return {row.name for row in rows if all(metric in getattr(row, model) for model in models)}
 
 
 def compare_with_initial(measured: Measured, goal: main_metric.Goal) -> gain.Gain | None:

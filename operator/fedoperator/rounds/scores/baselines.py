@@ -15,6 +15,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.attempts import result_parsing, size_limit
 from fedoperator.rounds.scores import evaluation, scoring
+from fedoperator.verdicts import means
 from fedoperator.verdicts.measured import count_records, drop_ties
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -133,14 +134,14 @@ def _fill_column(
 def _average(
     spec: TrainingSpec, table: Sequence[ParticipantScores], evaluations: Sequence[TaskStatus]
 ) -> Scores:
-    """The mean of each column. All columns of a metric have the same participants and weights,
-    because a participant that is missing from only one would tilt the comparison."""
+    """The mean of each column. All columns of a metric have the same participants and weights."""
     samples = {task.name: task.samples for task in evaluations}
-    measured = {c: {name for row in table for name in getattr(row, c)} for c in COLUMNS}
+    measured = {name for row in table for c in COLUMNS for name in getattr(row, c)}
+    comparable = {name: means.select_comparable(table, name) for name in measured}
 
     def keep_comparable(row: ParticipantScores, column: str) -> TaskStatus:
-        lacking = {name for c in COLUMNS for name in measured[c] - getattr(row, c).keys()}
-        metrics = {n: value for n, value in getattr(row, column).items() if n not in lacking}
+        own = getattr(row, column)
+        metrics = {name: value for name, value in own.items() if row.name in comparable[name]}
         state = "Reported" if metrics else "Dropped"
         task = {"name": row.name, "samples": samples.get(row.name), "metrics": metrics}
         return TaskStatus.model_validate({**task, "state": state})
