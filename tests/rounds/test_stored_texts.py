@@ -45,3 +45,11 @@ def test_a_statement_about_privacy_keeps_its_budget(epsilon, delta, is_shared):
     said = describe_budget({"epsilon": epsilon, "delta": delta}, shares_noise=is_shared)
     assert parse_budget(said) == (epsilon, delta, is_shared)
     assert parse_budget(NO_PRIVACY) is None
+
+
+@pytest.mark.parametrize("best_round", [None, 12])
+@pytest.mark.parametrize("caveats", [[], ["not evaluated by a (Late), b", "trained without c"]])
+def test_the_caveats_of_a_result_are_read_as_written(best_round, caveats):
+    clause = status_text.describe_result(best_round, caveats)
+    details = f"20 rounds published; 1 update was lost; {clause}; the baseline Alone is missing"
+    assert Success(details=details).caveats == caveats

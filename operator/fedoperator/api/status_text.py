@@ -3,6 +3,8 @@
 Released versions store these facts only as text, and a finished training keeps its status.
 """
 
+import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from fedoperator.api.status import TrainingStatus
@@ -12,6 +14,8 @@ NOT_ANSWERED = "the data owner has not answered this request"
 """What the sites of all versions say about a task until its request has an answer."""
 
 _SUCCEEDED = "Succeeded"
+_CAVEATS = re.compile(r"; the (?:last model|result is the model of round \d+, which) was ([^;]*)")
+_BETWEEN_CAVEATS = ", and was "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,12 +40,27 @@ class Success:
         """Whether the details go on after `describe_published`."""
         return not self.details.endswith((" rounds published", " round published"))
 
+    @property
+    def caveats(self) -> list[str]:
+        """Those that `describe_result` was given. Older versions knew fewer kinds, or none."""
+        found = _CAVEATS.search(self.details)
+        return found[1].split(_BETWEEN_CAVEATS) if found else []
+
     def to_text(self) -> str:
         return f"{self.outcome}: {self.details}" if self.absent else self.details
 
 
 def describe_published(count: int) -> str:
     return f"{pluralize(count, 'round')} published"
+
+
+def describe_result(best_round: int | None, caveats: Sequence[str]) -> str:
+    """The clause about the result, which is empty for a last model without caveats."""
+    flaws = _BETWEEN_CAVEATS.join(caveats)
+    if best_round is None:
+        return f"the last model was {flaws}" if flaws else ""
+    text = f"the result is the model of round {best_round}"
+    return f"{text}, which was {flaws}" if flaws else text
 
 
 def read_success(status: TrainingStatus) -> Success:

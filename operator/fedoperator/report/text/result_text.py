@@ -36,12 +36,13 @@ def list_further_caveats(training: Training, found: result.Result) -> list[str]:
     status = training.status
     if training.spec.only_evaluates:  # its message has its own words for who is missing
         return []
-    if status.global_model is not None and status_text.read_success(status).absent:
+    success = status_text.read_success(status)
+    if status.global_model is not None and success.absent:
         # The message begins with those who are absent from the last model.
         last = result.find_scores(training, status.global_model.round)
         if found.round == last.round or found.absent == last.absent:
             found = found.replace(absent=[])
-    return [caveat for caveat in list_caveats(found) if caveat not in status.message]
+    return [caveat for caveat in list_caveats(found) if caveat not in success.caveats]
 
 
 def note_round(training: Training, scores: result.ModelScores) -> str:

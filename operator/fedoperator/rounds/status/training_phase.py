@@ -95,12 +95,8 @@ def _describe_result(training: Training, rounds: Rounds) -> str:
     if result is not None and result.round > 0:
         if result.absent == contributions.list_absent(training.spec, rounds[max(rounds)]):
             result = result.replace(absent=[])  # the message begins with them
-        caveats = ", and was ".join(list_caveats(result))
-        if result.chosen_by is not None:
-            text = f"the result is the model of round {result.round}"
-            clauses.append(f"{text}, which was {caveats}" if caveats else text)
-        elif caveats:
-            clauses.append(f"the last model was {caveats}")
+        best_round = None if result.chosen_by is None else result.round
+        clauses.append(status_text.describe_result(best_round, list_caveats(result)))
     text = "".join(f"; {clause}" for clause in clauses if clause)
     return text + baselines.describe_missing(status.baselines)
 
