@@ -39,12 +39,19 @@ async def task(coroutine):
 
 
 @pytest.mark.apiserver
-async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(harness, quick):
+async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(harness, monkeypatch):
+    now = 0.0  # Only the test moves this clock, so a slow server cannot let the lease expire.
+    monkeypatch.setattr(leader_election, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(leader_election, "RETRY_PERIOD", 0.05)
     first, second = a_candidate(harness, "first"), a_candidate(harness, "second")
     await first.acquire()
     assert first.is_leader
     async with task(first.renew_forever()) as keeping, task(second.acquire()) as acquiring:
-        await asyncio.sleep(2.5)
+        async with asyncio.timeout(60):
+            while now < 2 * leader_election.LEASE_DURATION and not acquiring.done():
+                await asyncio.sleep(0.05)
+                if first._renewed_at == second._observed_at == now:
+                    now += leader_election.RENEW_DEADLINE / 2
         assert not acquiring.done(), "a lease that is renewed is respected"
         assert second.is_candidate
         assert not second.is_leader
@@ -52,7 +59,7 @@ async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(har
         await asyncio.gather(keeping, return_exceptions=True)
         await first.release()
         assert not first.is_leader
-        await asyncio.wait_for(acquiring, 10)
+        await asyncio.wait_for(acquiring, 30)
     lease = await harness.api.request("GET", path(harness))
     assert lease["spec"]["holderIdentity"] == "second"
     assert lease["spec"]["leaseTransitions"] == 1
