@@ -89,27 +89,34 @@ class Committer:
         written = await self.write_status(stored, plan.status)
         if training.generation != training.status.observed_generation:
             cache.volumes.forget_claims()  # a user may have changed them during a suspension
+
         cache.create_backoff.retain([workload.name for workload in plan.create])
         now = self._clock()
         create = [w for w in plan.create if cache.create_backoff.is_due(w.name, now)]
-        before = plan.prune_before
-        should_prune = before is not None and cache.pruned_before < before
+        prune_before = plan.prune_before or 0
+        should_prune = cache.pruned_before < prune_before
         delete = [job for job in plan.delete if job.uid not in cache.undeletable_jobs]
+
+        # A write fails if its object has changed. What was not written needs a check of its own.
         has_actions = bool(create or delete) or should_prune
         if has_actions and written is None:
             await self._check_training_unchanged(stored)
         unwritten = [rnd for rnd in rounds if rnd.spec.round not in written_rounds]
         await self._check_rounds_unchanged(training, unwritten, create, delete)
+
         acted = await self._create_workloads(training, create, cache)
         acted |= await self._delete_jobs(stored["metadata"], delete, cache.undeletable_jobs)
-        if before is not None and should_prune:
-            await self._prune_rounds(training, before)
-            cache.pruned_before = before
+        if should_prune:
+            await self._prune_rounds(training, prune_before)
+            cache.pruned_before = prune_before
         if written_rounds or written is not None:
             await self.post_events(training, plan.events)
-        latest = {rnd.spec.round: rnd for rnd in rounds} | written_rounds
-        cache.rounds = tuple(rnd for _, rnd in sorted(latest.items()))
-        cache.version = (written or stored)["metadata"]["resourceVersion"]
+
+        latest = {rnd.spec.round: rnd for rnd in rounds}
+        latest.update(written_rounds)
+        cache.rounds = tuple(latest[number] for number in sorted(latest))
+        current = written or stored
+        cache.version = current["metadata"]["resourceVersion"]
         return acted
 
     async def write_status(self, stored: Object, status: TrainingStatus) -> Object | None:

@@ -132,7 +132,8 @@ class Reconciler:
             return ReconcileResult()
         is_restored = await self._is_restored(stored)
         if not is_restored:
-            stored = await self._record_identity(key, await self._forget_restore(stored))
+            stored = await self._forget_restore(stored)
+            stored = await self._record_identity(key, stored)
         training = await self._load_training(stored, is_restored=is_restored)
         if training is None:
             return ReconcileResult()
@@ -158,10 +159,12 @@ class Reconciler:
             raise
         plan = job_retention.expire(observed, plan, self._job_retention, now)
         latest = activity.list_latest(rounds, plan.rounds)
-        shown = self._progress.describe(training.replace(status=plan.status), latest, now)
+        planned = training.replace(status=plan.status)
+        shown = self._progress.describe(planned, latest, now)
         status = activity.merge(_read_status(stored), plan.status, shown)
         plan = replace(plan, status=status)
 
+        # The list of Jobs may be stale, so check those on which the plan depends before acting.
         suspects = stale_list.jobs_to_read(training, rounds, observed, plan)
         await stale_list.check(self._cluster, training, listed, suspects, cache.missing_jobs)
         acted = await self._committer.commit(stored, training, rounds, plan, cache)
@@ -169,9 +172,8 @@ class Reconciler:
         self._hubs.send_tasks(key, plan)
         written = training.replace(status=status)
         self._progress.watch(written, latest, resident_pods.merge_reports(observed))
-        self._metrics.set_training(
-            key, TrainingSnapshot.from_training(written, cache.rounds, shown)
-        )
+        snapshot = TrainingSnapshot.from_training(written, cache.rounds, shown)
+        self._metrics.set_training(key, snapshot)
 
         retry_at = now if acted else cache.create_backoff.next_retry_at()
         regroup_at = now + STARTUP_GRACE if groups_rejected else None

@@ -65,6 +65,7 @@ class TrainingInformer(Informer):
         Other changes of its status are ignored, because the operator has written them itself.
         """
         key = (namespace or "", name)
+        # A training that is deleted and applied again has two uids under one name for a moment.
         uids = self._live_uids.pop(key, set()) - {uid}
         if type != "DELETED":
             uids.add(uid)
@@ -72,9 +73,10 @@ class TrainingInformer(Informer):
             self._loop.call_soon_threadsafe(self._on_delete, key)
             return
         self._live_uids[key] = uids
-        before = memo.get("marks")
-        memo["marks"] = predicates.read_operators(body), identity.read(body)
-        if type != "MODIFIED" or predicates.needs_reconcile(body) or memo["marks"] != before:
+        marks = (predicates.read_operators(body), identity.read(body))
+        has_new_marks = marks != memo.get("marks")
+        memo["marks"] = marks
+        if type != "MODIFIED" or predicates.needs_reconcile(body) or has_new_marks:
             self._loop.call_soon_threadsafe(self._on_change, key)
 
     async def _on_job(
@@ -90,11 +92,15 @@ class TrainingInformer(Informer):
         A Job that is added later was almost always just created by this operator. `memo` is kopf's
         storage for the lifetime of the Job.
         """
-        previous, memo["facts"] = memo.get("facts"), predicates.job_facts(body)
-        if type in (None, "DELETED") or (memo["facts"] and memo["facts"] != previous):
-            key = (namespace or "", get_label(body, TRAINING_LABEL) or "")
-            if key in self._live_uids:
-                is_urgent = type == "MODIFIED" and predicates.is_urgent(body)
-                self._loop.call_soon_threadsafe(
-                    self._on_urgent if is_urgent else self._on_change, key
-                )
+        facts = predicates.job_facts(body)
+        has_changed = bool(facts) and facts != memo.get("facts")
+        memo["facts"] = facts
+        if type not in (None, "DELETED") and not has_changed:
+            return
+        key = (namespace or "", get_label(body, TRAINING_LABEL) or "")
+        if key not in self._live_uids:
+            return
+        if type == "MODIFIED" and predicates.is_urgent(body):
+            self._loop.call_soon_threadsafe(self._on_urgent, key)
+        else:
+            self._loop.call_soon_threadsafe(self._on_change, key)

@@ -72,13 +72,15 @@ def decide(
     if training.status.has_ended_rounds and training.status.result_score is None:
         # Before version 0.8.0, kubectl's column came from another field.
         column = result_fields.format_column(training)
-        training = training.replace(status=training.status.replace(result_score=column))
+        with_column = training.status.replace(result_score=column)
+        training = training.replace(status=with_column)
     context = _build_context(training.with_pins(), observed, now)
     if training.status.terminal:
         return _plan_finished(context, observed)
 
     before: Rounds = {rnd.spec.round: rnd for rnd in stored}
-    status, rounds = training.status, before
+    status = training.status
+    rounds = before
     if status.phase == "Suspended" and conditions.is_halted(status):
         # The controller has stopped the pods, but may have been unable to write the rounds.
         rounds = {n: task_transitions.suspend_round(r, context.now) for n, r in before.items()}
@@ -92,9 +94,12 @@ def decide(
 
     plan = _plan_workloads(context, status, observed, rounds)
     plan = job_retention.make_room(training.spec, observed, rounds, plan)
-    changed = tuple(rnd for number, rnd in sorted(rounds.items()) if rnd != before.get(number))
+    changed = []
+    for number, rnd in sorted(rounds.items()):
+        if rnd != before.get(number):
+            changed.append(rnd)
     new_events = events.build_events(training.spec, training.status, status, before, rounds)
-    return replace(plan, rounds=changed, events=new_events)
+    return replace(plan, rounds=tuple(changed), events=new_events)
 
 
 def _build_context(training: Training, observed: Observed, now: datetime) -> Context:

@@ -176,17 +176,18 @@ def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
         return restored_holders.stop_training(rnd.status)
     status = deadline.enforce(context, rnd)
     state = quorum.check(status.participants, spec.quorum)
-    stalled = deadline.list_stalled(context, rnd.replace(status=status))
+    current = rnd.replace(status=status)
+    # The quorum must be within reach without those who are stalled, or more are invited.
+    stalled = deadline.list_stalled(context, current)
     reliable = [p for p in status.participants if p.name not in stalled]
     if quorum.check(reliable, spec.quorum) is QuorumState.MISSED:
-        return quorum_retry.invite_more(context, rnd.replace(status=status), stalled)
+        return quorum_retry.invite_more(context, current, stalled)
     status = status.replace(not_before=None)
     if state is not QuorumState.CLOSED or spec.suspend:
         return status
     reported = {p.name: p.attempt for p in status.participants if p.state == "Reported"}
-    status = status.replace(
-        candidates=[Candidate(name=n, attempt=a) for n, a in sorted(reported.items())]
-    )
+    candidates = [Candidate(name=name, attempt=reported[name]) for name in sorted(reported)]
+    status = status.replace(candidates=candidates)
     if spec.key_holders:
         return status.replace(phase="Gathering", gathering=retry.start(status.gathering))
     return status.replace(phase="Aggregating", aggregation=retry.start(status.aggregation))
