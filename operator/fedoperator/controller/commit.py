@@ -25,7 +25,7 @@ from fedoperator.controller.job_placement import JobPlacement
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import claims, jobs, labels, network_policies, pod_status, quotas
+from fedoperator.resources import claims, jobs, network_policies, pod_status
 from fedoperator.resources.metadata import Object, format_time, is_owned
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.rounds.plan import Event, Plan
@@ -308,10 +308,7 @@ class Committer:
                 "reason": error.reason,
             }
             log.warning("failed to create object", extra={**extra, "error": str(error)})
-            message = pod_status.add_user_remedy(str(error)[:2048])
-            if document["kind"] == "Job" and (key := labels.attempt_key(document)):
-                message = pod_status.add_policy_remedy(message, key.role)
-            return quotas.explain(Problem(reason=error.reason, message=message))
+            return pod_status.explain_refusal(document, error.reason, str(error))
         if created:
             self._log_write("create", meta["namespace"], meta["name"], kind=document["kind"])
         return created

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from fedoperator.resources import pod_events, quotas
-from fedoperator.resources.labels import INDEX_ANNOTATION
+from fedoperator.resources.labels import INDEX_ANNOTATION, attempt_key
 from fedoperator.resources.metadata import View
 from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
 from fedoperator.rounds.observed import (
@@ -119,7 +119,15 @@ def explain_pending(
     return None
 
 
-def add_policy_remedy(refusal: str, role: Role) -> str:
+def explain_refusal(document: View, reason: str, refusal: str) -> Problem:
+    """Why the API server has refused to create an object, with the remedy if one is known."""
+    message = add_user_remedy(refusal[:2048])
+    if document["kind"] == "Job" and (key := attempt_key(document)):
+        message = _add_policy_remedy(message, key.role)
+    return quotas.explain(Problem(reason=reason, message=message))
+
+
+def _add_policy_remedy(refusal: str, role: Role) -> str:
     """Add the settings that can satisfy a policy that has refused a Job of the operator."""
     if _ABOUT_USER.search(refusal) or not _BY_POLICY.search(refusal):
         return refusal
