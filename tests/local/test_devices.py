@@ -111,9 +111,9 @@ def test_each_rank_gets_whole_cores(start, fields, threads):
     assert list_values(start(**fields), "threads") == threads
 
 
-def test_a_resumed_run_keeps_its_cpu_and_threads_unless_the_user_says(start, monkeypatch, capsys):
+def test_a_resumed_run_keeps_its_threads_unless_the_user_says(start, monkeypatch, capsys):
     start()
-    resumed = start(a_card(24), cores=64)
+    resumed = start(cores=64)
     assert list_values(resumed, "arithmetic") == [((), 1, None, 5)] * 3
     assert "digest" not in capsys.readouterr().err
     monkeypatch.setenv("OMP_NUM_THREADS", "2")
@@ -173,15 +173,15 @@ def test_otherwise_they_take_turns_on_the_whole_card(start, card, fields):
 
 
 @pytest.mark.parametrize(
-    ("card", "why"), [(OLD, "driver"), (a_card(2), "small"), (a_card(24, free=GIB), "1 GiB free")]
+    ("card", "why"), [(OLD, "driver"), (a_card(2), "small"), (a_card(24, free=GIB), "in use")]
 )
-def test_a_card_that_nobody_asked_for_is_left_out(start, tmp_path, capsys, card, why):
+def test_a_card_that_nobody_asked_for_is_left_out_until_one_will_do(start, capsys, card, why):
     chooser = start(card)
     assert list_values(chooser, "arithmetic") == [((), 1, None, 5)] * 3
     assert not chooser.decision.takes_turns
     assert why in capsys.readouterr().err
-    (tmp_path / "devices.json").unlink()
     assert list_values(start(card, a_card(8, "1")), "cards") == [("1",)] * 3
+    assert "digest may differ" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("program", "cards"), [("torchrun", ()), ("python", ("0",))])

@@ -43,11 +43,12 @@ def estimate_need(model: ModelShape, setup: gpu_memory.Setup) -> Need:
 
 
 def explain_shortage(need: Need | None, card: Card) -> str:
-    """Why the card is too small, or nothing if it may do."""
+    """Why the card has too little free memory, or nothing if it may do."""
     if need is None or card.free is None or need.count_least(card) <= card.free:
         return ""
+    cause = "in use" if need.count_least(card) <= (card.memory or 0) else "too small"
     return (
-        f"{card.model} is too small: it has {format_bytes(card.free)} free, and the recipe needs "
+        f"{card.model} is {cause}: it has {format_bytes(card.free)} free, and the recipe needs "
         f"about {format_bytes(need.count_least(card))} (see `fedtrain plan`, or ask for a GPU in "
         "trainer.resources to try anyway)"
     )
