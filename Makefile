@@ -203,7 +203,7 @@ test-release-tests.rest: tools proxies $(KERNEL)
 test-release-tests.gpu: tools $(KERNEL)
 	$(TEST_GPU) $(RESUME) -n 2 -m gpu
 test-release-cluster: tools
-	$(TEST_RELEASE) -n 2 -m "release and cluster"
+	workers=$$($(PYTHON) -m devcluster.disk) && $(TEST_RELEASE) -n $$workers -m "release and cluster"
 # Warnings that old packages cause in each other: torch 2.9 and matplotlib 3.9.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
@@ -332,6 +332,12 @@ push: ## Push all images to REGISTRY
 	$(BUILDER) push $(REGISTRY)/tracker:$(IMAGE_TAG)
 	$(BUILDER) push $(REGISTRY)/trainer:$(IMAGE_TAG)
 	$(BUILDER) push $(REGISTRY)/recipes:$(IMAGE_TAG)
+
+.PHONY: check-images
+check-images: ## Start each image that `make images` has built, and train one round in recipes
+	set -e; for name in controller tracker trainer recipes; do \
+		release/check-image $(BUILDER) $$name $(REGISTRY)/$$name:$(IMAGE_TAG); \
+	done
 
 .PHONY: push-index
 push-index: ## Join the images pushed with SUFFIX=amd64 and SUFFIX=arm64 under the tag VERSION

@@ -158,6 +158,7 @@ def build(wanted: Build) -> None:
         with report.step(f"building {wanted.tag}"):
             shell.stream(
                 *("buildah", "bud", "--isolation", "chroot", "--network", "host", "--layers"),
+                "--force-rm",  # or failed builds and stages without steps leave their containers
                 *("--tag", wanted.tag, *options, str(wanted.context)),
                 seconds=3600,
             )

@@ -1,9 +1,9 @@
-# Builds the images if their sources change, and pushes them when release.yaml calls it for a tag.
+# Builds and starts the images if their sources change, and pushes them when release.yaml calls it for a tag.
 name: images
 on:
   workflow_call:
   pull_request:
-    paths: [Dockerfile, requirements/**, constraints.txt, operator/**, trainer/**]
+    paths: [Dockerfile, requirements/**, constraints.txt, operator/**, trainer/**, release/*image*]
 permissions: {contents: read, packages: write}
 env:
   REGISTRY: ghcr.io/${{ github.repository }}
@@ -22,6 +22,7 @@ jobs:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - run: .ci/free-disk
     - run: make images SUFFIX="$ARCHITECTURE"
+    - run: make check-images SUFFIX="$ARCHITECTURE"
     - uses: docker/login-action@5e57cd118135c172c3672efd75eb46360885c0ef # v3.6.0
       if: github.ref_type == 'tag'
       with:

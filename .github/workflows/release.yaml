@@ -16,7 +16,7 @@ jobs:
     uses: ./.github/workflows/images.yaml
     permissions: {contents: read, packages: write}
   release:
-    needs: test
+    needs: [test, images] # the chart names the images
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:

@@ -40,3 +40,10 @@ def test_the_container_of_an_interrupted_build_goes_with_its_image(name, tmp_pat
     new = build(name, tmp_path, day=3)
     assert list_tags(name) == {f"{name}:dev", new}
     assert left not in shell.run("buildah", "containers")
+
+
+def test_a_build_leaves_no_working_container(name, tmp_path):
+    first = build(name, tmp_path, day=1)
+    (tmp_path / "Dockerfile").write_text(f"FROM {first} AS a\nFROM scratch\nCOPY --from=a / /\n")
+    images.build(images.Build(tag=f"{name}:copy", context=tmp_path, arguments=("BASE=scratch",)))
+    assert name not in shell.run("buildah", "containers", "--notruncate")

@@ -64,7 +64,8 @@ def test_a_release_waits_for_every_part_of_test_release_and_repeats_none() -> No
     assert cluster["steps"][-1]["run"].endswith("make test-release PART=cluster")
     found = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
     assert found["test"]["uses"] == "./.github/workflows/test-release.yaml"
-    assert found["release"]["needs"] == found["images"]["needs"] == "test"
+    assert found["images"]["needs"] == "test"
+    assert found["release"]["needs"] == ["test", "images"]
     assert found["release"]["steps"][-1]["run"] == 'make publish TESTED="$GITHUB_SHA"'
 
 
@@ -135,3 +136,12 @@ def test_each_published_name_joins_the_images_of_both_architectures(tmp_path: Pa
         assert sources == [f"{name}-amd64", f"{name}-arm64"]
         joined += sources
     assert sorted(joined) == sorted(pushed) != []
+
+
+def test_every_image_is_started_before_it_is_pushed(tmp_path: Path) -> None:
+    job = dict(jobs(ROOT / ".github/workflows/images.yaml"))["images"]
+    commands = [step.get("run", "").split() for step in job["steps"]]
+    targets = [words[1] for words in commands if words[:1] == ["make"]]
+    said = record_docker(tmp_path, *targets, "SUFFIX=arm64")
+    started = re.findall(r"^run .* (\S+) python", said.partition("\npush ")[0], re.M)
+    assert started == re.findall(r"^push (\S+)", said, re.M) != []
