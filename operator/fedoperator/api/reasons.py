@@ -42,6 +42,7 @@ _UNDELIVERED = Trait.HOLDS_RESULT | Trait.INTERRUPTS_UPLOAD
 _GROUPS = {
     # Nobody needs to act.
     ("", "Queued", "PullingImage", "Fetching", "CheckingOutput"): Row(traits=Trait.PASSES),
+    ("AwaitingTurn",): Row(traits=Trait.PASSES),
     ("Downloading", "Uploading", "UploadOverdue"): Row(traits=Trait.PASSES),
     ("Late", "Removed", "RoundGivenUp", "InitialModelReassigned"): Row(traits=Trait.PASSES),
     ("Disrupted", "MultiAttach", "NodeLost", "PodRejected"): Row(traits=Trait.PASSES),

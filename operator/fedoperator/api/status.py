@@ -329,6 +329,9 @@ class TrainingStatus(StatusModel):
     pods: Literal["PerRound"] | None = None
     """PerRound if the operator has given up resident pods, because Kueue manages the Jobs."""
 
+    takes_turns: bool | None = None
+    """True once a resident participant has waited ten minutes for others to make room."""
+
     folders: ShortText = ""
     """Digest of the names of the participants that have a folder on the exchange volume."""
 

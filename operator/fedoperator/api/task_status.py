@@ -59,6 +59,9 @@ class TaskStatus(StatusModel):
     """When all pods of the latest attempt were first ready. With 500 or more invited participants,
     it is removed when the task ends."""
 
+    turn_at: datetime | None = None
+    """When other resident pods last made room for the task, which then has a deadline to start."""
+
     not_before: datetime | None = None
     """When the next attempt of the task starts. For a task that waits for an absent site and that
     the training cannot do without, or for the check of spec.output, when the round gives up

@@ -30,6 +30,7 @@ from fedoperator.rounds.jobs import (
     job_retention,
     resident_pods,
     task_transitions,
+    turns,
 )
 from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.jobs.deletion import KEPT_ATTEMPTS, Live
@@ -43,7 +44,7 @@ from fedoperator.rounds.observed import (
 from fedoperator.rounds.output import output, output_check
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import privacy_budget, secagg_quorum
-from fedoperator.rounds.scores import baseline_alone, last_scores, personalization
+from fedoperator.rounds.scores import last_scores, personalization
 from fedoperator.rounds.status import (
     conditions,
     events,
@@ -107,7 +108,7 @@ def _build_context(training: Training, observed: Observed, now: datetime) -> Con
     residents = resident_pods.find_jobs(training.spec, observed, now)
     workloads = resident_pods.merge_reports(observed)
     since = observed.watching_since and truncate_time(observed.watching_since)
-    return Context(
+    context = Context(
         training=training,
         workloads=workloads,
         problems=observed.problems,
@@ -120,6 +121,7 @@ def _build_context(training: Training, observed: Observed, now: datetime) -> Con
         has_queue=any(job.queue for job in observed.workloads),
         last_freed_at=_find_last_freed_at(observed.workloads, now),
     )
+    return turns.explain_waiting(context)
 
 
 def _find_last_freed_at(jobs: Iterable[WorkloadStatus], now: datetime) -> datetime | None:
@@ -259,20 +261,26 @@ def _plan_workloads(
     create, dispatch = resident_pods.place_workloads(
         _wanted_workloads(context, live), context.resident_jobs, frozenset(live)
     )
-    timeout = context.spec.idle_timeout
-    idle_timeout = None if timeout is None else parse_duration(timeout).total_seconds()
-    roles = {key.role for key in live}
-    if Role.ALONE in roles or any(personalization.needs_own_pods(context.spec, r) for r in roles):
-        idle_timeout = baseline_alone.IDLE_SECONDS
     return Plan(
         status=status,
         create=tuple(create),
         delete=tuple(deletion.select_jobs(context, observed, live, max(rounds))),
         dispatch=tuple(dispatch),
-        idle_timeout=idle_timeout,
+        idle_timeout=_choose_idle_timeout(context, live),
         prune_before=_oldest_kept_round(context.training),
         wake_at=wake_up.find_next(context, latest, observed.reports_since),
     )
+
+
+def _choose_idle_timeout(context: Context, live: Live) -> float | None:
+    spec = context.spec
+    roles = {key.role for key in live}
+    has_own_pods = Role.ALONE in roles or any(
+        personalization.needs_own_pods(spec, r) for r in roles
+    )
+    if has_own_pods or turns.must_make_room(context):
+        return turns.IDLE_SECONDS
+    return None if spec.idle_timeout is None else parse_duration(spec.idle_timeout).total_seconds()
 
 
 def _wanted_workloads(context: Context, live: Live) -> Iterator[tuple[Workload, bool]]:

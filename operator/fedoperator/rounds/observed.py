@@ -31,6 +31,9 @@ SITE_AWAY = "SiteAway"
 QUEUED = "Queued"
 """Reason of a task whose Job waits for its turn in one of Kueue's queues."""
 
+AWAITING_TURN = "AwaitingTurn"
+"""Reason of a task that lacks room, for which other participants' resident pods will stop."""
+
 INADMISSIBLE = "Inadmissible"
 """Reason of a task whose Job Kueue cannot admit, for example because its queue does not exist."""
 

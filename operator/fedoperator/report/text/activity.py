@@ -15,7 +15,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first, truncate
 from fedoperator.report.text.sites_table import SiteView
-from fedoperator.rounds.observed import DOWNLOADING, QUEUED, SITE_AWAY, UPLOADING
+from fedoperator.rounds.observed import AWAITING_TURN, DOWNLOADING, QUEUED, SITE_AWAY, UPLOADING
 from fedoperator.rounds.participants import absence
 from fedoperator.rounds.status.activity import format_left
 from fedoperator.rounds.status.activity_text import STAGES, format_steps, format_until, list_figures
@@ -49,6 +49,7 @@ _WAITS = {
     DOWNLOADING: "downloading",
     UPLOADING: "uploading",
     QUEUED: "queued",
+    AWAITING_TURN: "waiting for its turn",
 }
 
 

@@ -58,6 +58,7 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
             update["before"] = select_metrics(spec, task.before, metrics)
         if large and not task.is_open:
             update["started_at"] = None
+            update["turn_at"] = None
         return task.replace(**update)
 
     status = status.map_tasks(cut)

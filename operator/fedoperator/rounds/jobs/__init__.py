@@ -3,6 +3,7 @@
 - `admission`: how the chart's defaults for pods apply to a training, and which of them are pinned.
 - `building`: the task, settings and data that a workload's pods get.
 - `resident_pods`: pods that stay between rounds, and which task each one gets.
+- `turns`: when idle resident pods make room for a participant that has none.
 - `queueing`: what changes when Jobs wait in a queue of Kueue.
 - `job_results`: how a Job's start, success or failure gets into its round.
 - `task_transitions`: how a task is suspended, resumed, dropped or started again.

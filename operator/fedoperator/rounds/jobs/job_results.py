@@ -17,8 +17,11 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common import pod_commands
 from fedoperator.rounds.attempts import old_image, result_parsing, retry
 from fedoperator.rounds.context import Context
+from fedoperator.rounds.jobs import turns
 from fedoperator.rounds.model import gpu_failures, initial_model, lost_model
 from fedoperator.rounds.observed import (
+    AWAITING_TURN,
+    LACKING_ROOM,
     QUEUED,
     RESULT_LOST,
     STARTUP_GRACE,
@@ -40,6 +43,7 @@ def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
 
     def update(role: Role, task: TaskStatus) -> TaskStatus:
         updated = update_task(context, role, number, task)
+        updated = turns.record_turn(task, updated, context.now)
         return deadline.account_for_outage(context, rnd, role, task, updated)
 
     number = rnd.spec.round
@@ -68,7 +72,9 @@ def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) ->
     name = workload_name(context.training.name, key)
     problem = context.find_problem(name, key)
     if problem is None:
-        return task
+        # Its resident pods may have found room, and be busy with an earlier task.
+        has_waited = task.reason in (AWAITING_TURN, *LACKING_ROOM)
+        return task.with_state(task.state) if has_waited else task
     problem = lost_model.explain_waiting(context.training, problem)
     return _mark_waiting(_restart_deadline(task), problem)
 

@@ -26,6 +26,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import (
+    AWAITING_TURN,
     DOWNLOADING,
     INADMISSIBLE,
     LACKING_ROOM,
@@ -214,8 +215,10 @@ def _allow_for_turn(
     limit = _time_limit(role, context.spec.quorum)
     assert limit is not None, "the task is due at some time"
     joins_queue = job is None and context.has_queue and not task.reason
-    if joins_queue or task.reason in (QUEUED, INADMISSIBLE):
+    if joins_queue or task.reason in (QUEUED, INADMISSIBLE, AWAITING_TURN):
         return None
+    if task.turn_at is not None:
+        due = max(due, context.find_end(task.turn_at, limit))
     if job is not None and job.queue and not job.queued:
         return None if job.admitted_at is None else max(due, job.admitted_at + limit)
     # A pod that has just got its node no longer has a reason.

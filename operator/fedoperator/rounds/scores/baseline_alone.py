@@ -11,9 +11,6 @@ from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
 from fedoperator.rounds.scores import personalization
 
-IDLE_SECONDS = 1.0
-"""Replaces spec.idleTimeout meanwhile, so that resident pods free their GPUs for the new pods."""
-
 _LOST = "InitialModelLost", "the status no longer names the initial model, which may be deleted"
 
 

@@ -17,7 +17,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first, pluralize
-from fedoperator.rounds.jobs import queueing
+from fedoperator.rounds.jobs import queueing, turns
 from fedoperator.rounds.model import initial_model
 from fedoperator.rounds.observed import UPLOAD_OVERDUE
 from fedoperator.rounds.participants import absence, quarantine, weight_warning
@@ -44,6 +44,7 @@ def build_events(
         found.extend(_spec_events(spec))
     found.extend(_direction_events(spec, before, after))
     found.extend(queueing.list_events(spec, before, after))
+    found.extend(turns.list_events(before, after))
     found.extend(output_status.list_events(before, after))
     if before.output is not None and after.observed_generation != before.observed_generation:
         text = "the rounds have ended, so an edit can change only how spec.output is written"

@@ -8,7 +8,7 @@ from fedoperator.api.status import (
 )
 from fedoperator.api.training import Training
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.jobs import queueing
+from fedoperator.rounds.jobs import queueing, turns
 from fedoperator.rounds.model import model_fetch
 from fedoperator.rounds.participants import contributions, quarantine, weight_warning
 from fedoperator.rounds.privacy import guarantee_status, privacy_budget
@@ -29,6 +29,7 @@ def build(context: Context, rounds: Rounds) -> TrainingStatus:
         "participants": status_fields.count_participants(current.status.participants, len(out)),
         "quarantine": status_fields.format_quarantine(out),
         "personalized": current.status.personalized,
+        "takes_turns": turns.have_begun(context) or None,
         "lost_updates": status_fields.count_lost_updates(training, rounds) or None,
     }
     if queueing.must_leave_resident_pods(context, rounds.values()):
