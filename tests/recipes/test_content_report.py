@@ -9,8 +9,8 @@ import transformers
 
 from fedtrain.contract.splitting import CHINESE_TAGGER
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import Encoded, prepare_splits
-from fedtrain.recipes.data.content_report import MULTILINGUAL_MODEL, ContentReport
+from fedtrain.recipes.data import Encoded, conflicts, prepare_splits
+from fedtrain.recipes.data.content_report import MULTILINGUAL_MODEL
 from fedtrain.recipes.data.record_types import LeftOut, Location
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
 from tests.support.recipes.classifier import ClassifierSite
@@ -90,14 +90,19 @@ def test_a_file_for_each_annotator_gets_two_warnings(tmp_path):
     assert "warning" not in read(tmp_path, tag, TAGGED, TAGGED)
 
 
-def test_comparing_texts_takes_no_memory_for_each():
-    report = ContentReport("files", classify(Options(files=("*",))))
+def test_comparing_texts_takes_no_memory_for_each(tmp_path, monkeypatch):
+    monkeypatch.setattr(conflicts, "_TEXT_SLOTS", 64)
+    monkeypatch.setattr(conflicts, "_BLOCK_BYTES", 1024)
     tracemalloc.start()
-    for text in map(str, range(10_000)):
-        report.add(Encoded(rows=[], key=text, content=[text], labels=[0]), Location("a.csv"))
+    with conflicts.write_labeled(tmp_path) as note:
+        for line in range(10_001):
+            record = Encoded(rows=[], key=str(line % 10_000), content=[str(line)])
+            note(record, Location("a.csv", line))
+    (warning,) = conflicts.describe_conflicts("files", [tmp_path])
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert peak < 10_000
+    assert "first in a.csv, line 10000" in warning
+    assert peak < 80_000, "the files' buffers take less than one hash for each record would"
 
 
 LOSSES = {

@@ -10,7 +10,7 @@ import pyarrow
 import pytest
 
 from fedtrain.errors import DataError, TryAgain
-from fedtrain.recipes.data import DataOptions, file_digests, pieces, prepare_splits
+from fedtrain.recipes.data import DataOptions, cache, file_digests, pieces, prepare_splits
 from fedtrain.recipes.data.tokenizing import TokenizePass
 from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.records import decode, get_tokenizer, load
@@ -138,11 +138,19 @@ def test_a_compressed_copy_of_a_table_has_the_same_people(tmp_path):
     assert records.list_patients().tolist() == [0, 0, 0]
 
 
-def test_people_are_numbered_in_a_single_pass(tmp_path, small_pieces):
-    rows = ({"text": f"visit {n}", "patient": f"p{n % 7}"} for n in range(200))
-    (tmp_path / "a.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
-    records, _ = read(tmp_path, columns={"patient": "patient"})
-    assert len(set(records.list_patients())) == 7
+@pytest.mark.parametrize("file_limit", [1024, 64])
+def test_pieces_stay_open_up_to_the_limit_on_files(tmp_path, monkeypatch, file_limit):
+    (tmp_path / "a.jsonl").write_text('{"text": "a"}\n' * 70)
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 1)
+    sysconf, map_file, opened = os.sysconf, cache._map, []
+    monkeypatch.setattr(os, "sysconf", lambda n: file_limit if n == "SC_OPEN_MAX" else sysconf(n))
+    records, _ = read(tmp_path)
+    before = len(os.listdir("/dev/fd"))
+    expected = list(records)
+    monkeypatch.setattr(cache, "_map", lambda *given: opened.append(given) or map_file(*given))
+    assert list(records) == expected
+    assert len(os.listdir("/dev/fd")) - before <= file_limit / 4
+    assert bool(opened) == (file_limit == 64)
 
 
 def test_a_file_is_hashed_again_only_after_a_change_even_one_that_keeps_its_mtime(

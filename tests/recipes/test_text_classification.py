@@ -2,6 +2,7 @@
 
 import json
 import math
+import shutil
 from dataclasses import replace
 
 import numpy as np
@@ -16,6 +17,7 @@ from fedtrain.files.manifest import Manifest
 from fedtrain.files.schema import Schema
 from fedtrain.privacy import budget
 from fedtrain.privacy.accounting import CLIP
+from fedtrain.recipes.data import pieces
 from fedtrain.recipes.text_classification.features import FeatureExtractor
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
@@ -130,6 +132,18 @@ def count_extracted(site):
 
     site.patch.setattr(FeatureExtractor, "_encode", note)
     return sizes
+
+
+def test_the_features_of_a_table_in_pieces_follow_a_change_in_any_file(site):
+    site.begin("--freeze-base", "--files=visits.jsonl")
+    site.patch.setattr(pieces, "PIECE_BYTES", 100)
+    for attempt in (1, 2):
+        site.write("visits", make_rows(4, LABELS, seed=attempt))
+        site.run(pieced := site.task(attempt=attempt))
+    shutil.rmtree(site.federation.scratch)
+    site.patch.setattr(pieces, "PIECE_BYTES", 10**6)
+    site.run(whole := site.task(attempt=3))
+    assert site.update(pieced).tolist() == site.update(whole).tolist()
 
 
 def test_a_frozen_base_sees_each_record_once_and_only_the_head_is_sent(site):

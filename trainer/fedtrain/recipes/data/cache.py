@@ -14,25 +14,44 @@ import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 from numpy.typing import NDArray
 
-from fedtrain.common import locks
+from fedtrain.common import limits, locks
 from fedtrain.errors import TryAgain
-from fedtrain.files.publication import make_folder
+from fedtrain.files.publication import make_folder, sync_folder
 from fedtrain.log import log
 from fedtrain.recipes.data.encoding import Encoded
 from fedtrain.recipes.data.images import pack_images, unpack_images
 from fedtrain.recipes.data.people import UNKNOWN
 
 FIELDS = ("input_ids", "labels", "lengths", "extra", "images")
-_OPEN_PIECES = 64
+SPLITS = ("kept", "held")
 PARTS = (".values", ".ends", ".patients", ".images")
+_MAX_MAPPINGS = 65530  # the default of Linux's vm.max_map_count
 
 Append = Callable[[Encoded, int], None]
 """Takes a record and the number of its person."""
+
+
+class _MappedTokens:
+    def __init__(self, stem: Path) -> None:
+        self._stem = stem
+        self._values = _map(stem.with_suffix(".values"), np.int32)
+        self._ends = _map(stem.with_suffix(".ends"), np.int64)
+
+    def read(self, index: int) -> dict[str, Any]:
+        first = index * len(FIELDS)
+        start, record = self._ends[first - 1] if first else 0, {}
+        for name, end in zip(FIELDS, self._ends[first : first + len(FIELDS)], strict=True):
+            if end > start:
+                record[name] = self._values[start:end].tolist()
+            start = end
+        if "images" in record:
+            record["images"] = unpack_images(record["images"], self._stem.with_suffix(".images"))
+        return record
 
 
 class TokenDataset:
@@ -47,9 +66,8 @@ class TokenDataset:
 
     def __init__(self, stem: Path) -> None:
         self.stem = stem
-        self._values = _map(stem.with_suffix(".values"), np.int32)
-        self._ends = _map(stem.with_suffix(".ends"), np.int64)
-        self._patients = _map(stem.with_suffix(".patients"), np.int64)
+        self._tokens = _MappedTokens(stem)
+        self._patients = read_patients(stem)
 
     def list_patients(self) -> NDArray[np.int64]:
         """The number of each record's person, or `people.UNKNOWN`."""
@@ -59,15 +77,7 @@ class TokenDataset:
         return len(self._patients)
 
     def __getitem__(self, index: int) -> dict[str, Any]:
-        first = range(len(self))[index] * len(FIELDS)
-        start, record = self._ends[first - 1] if first else 0, {}
-        for name, end in zip(FIELDS, self._ends[first : first + len(FIELDS)], strict=True):
-            if end > start:
-                record[name] = self._values[start:end].tolist()
-            start = end
-        if "images" in record:
-            record["images"] = unpack_images(record["images"], self.stem.with_suffix(".images"))
-        return record
+        return self._tokens.read(range(len(self))[index])
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Give a data loader's workers the path, not a copy of the tokens."""
@@ -75,31 +85,50 @@ class TokenDataset:
 
 
 class PiecedDataset(TokenDataset):
-    """The records of several pieces, whose people are not known. `counts` has their numbers."""
+    """The records of several pieces.
 
-    def __init__(self, stems: Sequence[Path], counts: Sequence[int]) -> None:
-        self._stems, self._counts = stems, counts
-        self._starts = [0, *itertools.accumulate(counts)]
-        # Each mapping keeps a file open, and a corpus may have thousands of pieces.
-        self._open_piece = functools.lru_cache(_OPEN_PIECES)(TokenDataset)
+    Args:
+        stem: Where to keep what is computed from all of the records.
+        pieces: The stem of each piece, and its number of records.
+        people: The stem with the people of all pieces, if they are known.
+    """
 
-    def list_patients(self) -> NDArray[np.int64]:
-        return np.broadcast_to(np.int64(UNKNOWN), len(self))
-
-    def __len__(self) -> int:
-        return self._starts[-1]
+    def __init__(self, stem: Path, pieces: Mapping[Path, int], people: Path | None) -> None:
+        self.stem = stem
+        self._arguments = stem, pieces, people
+        self._stems = list(pieces)
+        self._starts = [0, *itertools.accumulate(pieces.values())]
+        self._open_piece = functools.lru_cache(_make_room_for_pieces())(_MappedTokens)
+        if people is None:
+            self._patients = np.broadcast_to(np.int64(UNKNOWN), self._starts[-1])
+        else:
+            self._patients = read_patients(people)
 
     def __getitem__(self, index: int) -> dict[str, Any]:
         index = range(len(self))[index]
         at = bisect.bisect(self._starts, index) - 1
         try:
-            return self._open_piece(self._stems[at])[index - self._starts[at]]
+            return self._open_piece(self._stems[at]).read(index - self._starts[at])
         except FileNotFoundError as error:
             message = "the token cache was replaced, because the data files have changed"
             raise TryAgain("StateUnreadable", message) from error
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return PiecedDataset, (self._stems, self._counts)
+        return PiecedDataset, self._arguments
+
+
+def _make_room_for_pieces() -> int:
+    """Raise the limit on open files, and return how many pieces of a split may stay open.
+
+    A piece has two mappings, which each keep a file open. A process has up to three splits, so each
+    gets a quarter of what the system allows.
+    """
+    limits.raise_file_limit()
+    return min(os.sysconf("SC_OPEN_MAX"), _MAX_MAPPINGS) // 4 // 2
+
+
+def read_patients(stem: Path) -> NDArray[np.int64]:
+    return _map(stem.with_suffix(".patients"), np.int64)
 
 
 def split_record(record: Mapping[str, Any]) -> list[Mapping[str, Any]]:
@@ -119,7 +148,7 @@ def _map(path: Path, dtype: type[np.generic]) -> NDArray[Any]:
 def write_tokens(stem: Path) -> Iterator[Append]:
     """Yield a function that appends a record to the files of `TokenDataset(stem)`."""
     with contextlib.ExitStack() as stack:
-        files = [stack.enter_context(stem.with_suffix(part).open("wb")) for part in PARTS]
+        files = [stack.enter_context(write_durably(stem.with_suffix(part))) for part in PARTS]
         values, ends, patients, images = files
 
         def append(record: Encoded, person: int) -> None:
@@ -132,9 +161,31 @@ def write_tokens(stem: Path) -> Iterator[Append]:
             patients.write(np.int64(person).tobytes())
 
         yield append
-        for file in files:
-            file.flush()
-            os.fsync(file.fileno())
+
+
+@contextlib.contextmanager
+def write_durably(path: Path) -> Iterator[BinaryIO]:
+    """Yield a new file, which is on the disk once the block has ended."""
+    with path.open("wb") as file:
+        yield file
+        file.flush()
+        os.fsync(file.fileno())
+
+
+@contextlib.contextmanager
+def stage_folder(folder: Path) -> Iterator[Path]:
+    """Yield an empty folder that becomes `folder` if the block succeeds. Needs a lock."""
+    partial = folder.with_suffix(".partial")
+    for leftover in (partial, folder):
+        shutil.rmtree(leftover, ignore_errors=True)
+    partial.mkdir(mode=0o770)
+    try:
+        yield partial
+        sync_folder(partial)
+    except BaseException:
+        shutil.rmtree(partial)
+        raise
+    partial.rename(folder)
 
 
 @contextlib.contextmanager

@@ -3,24 +3,47 @@
 The lines have numbers, file names and the manifest's labels, but nothing that a record says.
 """
 
-import array
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from fedtrain.contract.splitting import CHINESE_TAGGER
-from fedtrain.recipes.data.copies import hash_text
+from fedtrain.recipes.data.conflicts import describe_conflicts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
+from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.record_types import Location
 from fedtrain.recipes.data.remedies import warn
 
 MULTILINGUAL_MODEL = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
 MAX_UNKNOWN_SHARE = 0.03
 _MAX_LABELS, _MAX_NAMES = 100, 5
-_TEXT_SLOTS = 2**18  # of 8 bytes each
 _CELL_PARTS = (re.compile(r"[^\n;|,#，、；\"'\[\]]+"), re.compile(r"[^\s\"',\[\]]+"))
 """The labels in a cell with separators or a written list, and the tags in one with spaces."""
+
+
+@dataclass(slots=True)
+class LabelCounts:
+    """The labels of some records, by their positions in `Reader.label_names`.
+
+    Attributes:
+        skipped: The labels that unusable records name.
+        by_file: Whether any usable record of a file has a label.
+    """
+
+    used: Counter[int] = field(default_factory=Counter)
+    skipped: set[int] = field(default_factory=set)
+    by_file: dict[str, bool] = field(default_factory=dict)
+    unknown: UnknownLabels = field(default_factory=UnknownLabels)
+
+    def merge(self, later: "LabelCounts") -> None:
+        self.used += later.used
+        self.skipped |= later.skipped
+        self.unknown.merge(later.unknown)
+        for file, has_labels in later.by_file.items():
+            self.by_file[file] = has_labels or self.by_file.get(file, False)
 
 
 class ContentReport:
@@ -29,10 +52,7 @@ class ContentReport:
     def __init__(self, source: str, encoder: Encoder[Any, Any]) -> None:
         self._source, self._encoder, self._reader = source, encoder, encoder.reader
         self.tokens = self.unknown = 0
-        self._used, self._skipped = Counter[int](), set[int]()
-        self._has_labels: dict[str, bool] = {}  # by file
-        self._texts = array.array("Q", [0]) * (_TEXT_SLOTS if encoder.reader.label_names else 0)
-        self._conflicts, self._first_conflict = 0, Location("")
+        self.labels = LabelCounts()
 
     def add(self, record: Encoded, location: Location) -> None:
         if (unknown := self._encoder.unknown_token) is not None:
@@ -40,12 +60,9 @@ class ContentReport:
                 self.tokens += len(ids)
                 self.unknown += list(ids).count(unknown)
         if self._reader.label_names:
-            self._used.update(record.labels)
-            if record.labels or location.file not in self._has_labels:
-                self._has_labels[location.file] = bool(record.labels)
-            if self._contradicts_earlier(record):
-                self._first_conflict = self._first_conflict if self._conflicts else location
-                self._conflicts += 1
+            self.labels.used.update(record.labels)
+            if record.labels or location.file not in self.labels.by_file:
+                self.labels.by_file[location.file] = bool(record.labels)
 
     def add_skipped(self, values: Mapping[str, object]) -> None:
         """Note the labels that an unusable record names, whatever else is wrong with it."""
@@ -59,30 +76,24 @@ class ContentReport:
                 cell = str(value)
                 words = {cell, *(word for parts in _CELL_PARTS for word in parts.findall(cell))}
                 found = map(self._reader.find_label, words)
-                self._skipped.update(label for label in found if label is not None)
+                self.labels.skipped.update(label for label in found if label is not None)
 
-    def list_lost(self, misspelled: Sequence[str]) -> list[str]:
-        """The labels that only skipped records have, as they are or `misspelled`."""
+    def list_lost(self) -> list[str]:
+        """The labels that only skipped records have, as they are or misspelled."""
+        misspelled = self.labels.unknown.guess_meanings(self._reader.label_names)
         return [
             name
             for at, name in enumerate(self._reader.label_names)
-            if not self._used[at] and (at in self._skipped or name in misspelled)
+            if not self.labels.used[at] and (at in self.labels.skipped or name in misspelled)
         ]
 
-    def describe_labels(self) -> Iterator[str]:
+    def describe_labels(self, pieces: Sequence[Path]) -> Iterator[str]:
         source, has_entities = self._source, self._reader.settings.info.has_tags
         if self._reader.label_names:
             what = "entities by kind" if has_entities else "records by label"
             yield f"{source}: {what}: {self._list_counts()}"
-        if self._conflicts:
-            records = "1 record has" if self._conflicts == 1 else f"{self._conflicts} records have"
-            yield warn(
-                source,
-                f"at least {records} the text of an earlier one with different "
-                f"labels, first in {self._first_conflict}; keep one version of each text, e.g. one "
-                "annotator's file",
-            )
-        if bare := [file for file, has_labels in self._has_labels.items() if not has_labels]:
+            yield from describe_conflicts(source, pieces)
+        if bare := [file for file, has_labels in self.labels.by_file.items() if not has_labels]:
             what = "an entity" if has_entities else "a label"
             yield warn(
                 source,
@@ -90,22 +101,9 @@ class ContentReport:
                 "nobody has annotated, and check recipe.data.columns and labelMap",
             )
 
-    def _contradicts_earlier(self, record: Encoded) -> bool:
-        """Whether the record's text came before with other labels.
-
-        A slot keeps the hashes of the first text that falls into it and of its labels. Memory is
-        therefore fixed, and a very large file is checked only in part.
-        """
-        fingerprint, slot = divmod(hash_text(record.key), _TEXT_SLOTS)
-        text, labels = fingerprint % 2**40, hash_text("\n".join(record.content)) % 2**24
-        if not self._texts[slot]:
-            self._texts[slot] = text << 24 | labels
-        earlier_text, earlier_labels = divmod(self._texts[slot], 2**24)
-        return earlier_text == text and earlier_labels != labels
-
     def _list_counts(self) -> str:
         """The most common label first. Of very many, those in the middle are left out."""
-        counts = Counter({n: self._used[at] for at, n in enumerate(self._reader.label_names)})
+        counts = Counter({n: self.labels.used[at] for at, n in enumerate(self._reader.label_names)})
         shown = [f"{name} ({count})" for name, count in counts.most_common()]
         if len(shown) > _MAX_LABELS:
             shown[_MAX_LABELS // 2 : -_MAX_LABELS // 2] = [f"{len(shown) - _MAX_LABELS} more"]

@@ -5,7 +5,6 @@ are compared, so no data file is read again, and memory does not grow with the c
 """
 
 import contextlib
-import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import numpy as np
 from blake3 import blake3
 from numpy.typing import NDArray
 
+from fedtrain.recipes.data.cache import write_durably
 from fedtrain.recipes.data.counts import NOTABLE_SHARE
 from fedtrain.recipes.data.remedies import warn
 
@@ -28,10 +28,8 @@ def hash_text(text: str) -> int:
 @contextlib.contextmanager
 def write_hashes(stem: Path) -> Iterator[Callable[[str], object]]:
     """Yield a function that notes the text of a record of the split `stem`."""
-    with stem.with_suffix(_SUFFIX).open("wb") as file:
+    with write_durably(stem.with_suffix(_SUFFIX)) as file:
         yield lambda text: file.write(hash_text(text).to_bytes(_HASH_BYTES))
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def describe_copies(source: str, training: Sequence[Path], tests: Sequence[Path]) -> Iterator[str]:

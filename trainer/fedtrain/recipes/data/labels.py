@@ -79,9 +79,15 @@ class UnknownLabels:
 
     def add(self, problem: UnusableRecord) -> None:
         if isinstance(problem, UnknownLabel):
-            word = problem.word.strip()[:_MAX_LENGTH]
-            if word in self._words or len(self._words) < _MAX_KEPT:
-                self._words[word] += 1
+            self._count(problem.word.strip()[:_MAX_LENGTH], 1)
+
+    def merge(self, later: "UnknownLabels") -> None:
+        for word, records in later._words.items():
+            self._count(word, records)
+
+    def _count(self, word: str, records: int) -> None:
+        if word in self._words or len(self._words) < _MAX_KEPT:
+            self._words[word] += records
 
     def count_repeated(self) -> int:
         """The number of records with an unknown label that recurs, as a typo would not."""

@@ -3,6 +3,7 @@
     <cache>/<entry>/<number>/       the tokens and the tally of a piece
     <cache>/<entry>/<number>.lock   held by the process that is writing that piece
     <cache>/<entry>/end.json        the number of pieces, and the notes on the files
+    <cache>/<whole>/                what depends on all entries, such as `joined_people`
 
 An entry covers a large file, or some consecutive small ones. Every worker reads the entry's
 records, which takes little time beside tokenizing them, and cuts them into the same pieces. It
@@ -17,7 +18,6 @@ import math
 import multiprocessing
 import os
 import pickle
-import shutil
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -29,7 +29,7 @@ from fedtrain.common import atomic, locks
 from fedtrain.common.limits import count_usable_cpus
 from fedtrain.contract import DataFacts, Note, find_facts
 from fedtrain.errors import FedtrainError, TryAgain
-from fedtrain.files.publication import sync_folder
+from fedtrain.recipes.data.cache import stage_folder, write_durably
 from fedtrain.recipes.data.compression import is_compressed
 from fedtrain.recipes.data.file_digests import ReportProgress
 from fedtrain.recipes.data.json_files import JsonValue
@@ -65,6 +65,16 @@ class Group:
         for path, stamp in self.stamps.items():
             if not path.exists() or _read_stamp(path) != stamp:
                 raise TryAgain("DataChanged", "a data file has changed while it was being read")
+
+    @contextlib.contextmanager
+    def expect_unchanged(self) -> Iterator[None]:
+        """Check after the block, also if it fails, because a half-written line looks damaged."""
+        try:
+            yield
+        except Exception:
+            self.check_unchanged()
+            raise
+        self.check_unchanged()
 
 
 def _read_stamp(path: Path) -> tuple[int, int]:
@@ -105,8 +115,8 @@ class Corpus:
         entries: Sequence[Path],
         records: int | None = None,
     ) -> None:
-        self._tokenizing, self._source = tokenizing, source
-        self._entries = list(zip(entries, groups, strict=True))
+        self.tokenizing, self._source = tokenizing, source
+        self.entries = list(zip(entries, groups, strict=True))
         self._limit = math.inf if tokenizing.needs_single_pass else PIECE_BYTES
         self._reported_at = -math.inf
         self._records, self._records_read = records, dict[Path, int]()
@@ -118,14 +128,14 @@ class Corpus:
         """
         if self._records:
             workers = 1
-        done, total = self._count_pieces()
+        done, total = self.count_pieces()
         ranks = int(os.environ.get("LOCAL_WORLD_SIZE", "1"))
         count = max(1, min(workers or count_usable_cpus() // ranks, total - done))
         rank, world = int(os.environ.get("RANK", "0")), int(os.environ.get("WORLD_SIZE", "1"))
 
         def find_start(worker: int) -> int:
             """Workers begin with different entries, so that few of them read the same file."""
-            return len(self._entries) * (rank * count + worker) // (world * count)
+            return len(self.entries) * (rank * count + worker) // (world * count)
 
         def report_progress() -> None:
             if time.monotonic() - self._reported_at < _REPORT_SECONDS:
@@ -133,7 +143,7 @@ class Corpus:
             if self._records:  # In percent, because their number may have to stay here.
                 report(100 * sum(self._records_read.values()) // self._records, 100)
             elif total > 1:
-                report(*self._count_pieces())
+                report(*self.count_pieces())
             self._reported_at = time.monotonic()
 
         with _fork_helpers(self._help, [find_start(worker) for worker in range(1, count)]):
@@ -142,18 +152,16 @@ class Corpus:
             self._work(0, report_progress, waits=True)
 
     def list_pieces(self) -> Iterator[tuple[Path, Tally]]:
-        for entry, _ in self._entries:
-            for piece in _list_pieces(entry) or ():
-                # Only this participant's own tasks write to its scratch volume.
-                yield piece, pickle.loads((piece / _TALLY_FILE).read_bytes())  # noqa: S301
+        for entry, _ in self.entries:
+            yield from read_tallies(entry)
 
     def list_notes(self) -> list[str]:
-        ends = (json.loads((entry / _END_FILE).read_bytes()) for entry, _ in self._entries)
+        ends = (json.loads((entry / _END_FILE).read_bytes()) for entry, _ in self.entries)
         return [note for end in ends for note in _read_notes(end)]
 
-    def _count_pieces(self) -> tuple[int, int]:
+    def count_pieces(self) -> tuple[int, int]:
         done = total = 0
-        for entry, group in self._entries:
+        for entry, group in self.entries:
             finished = sum(name.isdigit() for name in os.listdir(entry))
             known = _list_pieces(entry)
             guess = max(finished + 1, math.ceil(group.size / self._limit))
@@ -170,7 +178,7 @@ class Corpus:
 
     def _work(self, start: int, after_piece: Callable[[], None], *, waits: bool) -> None:
         after_piece()
-        for entry, group in [*self._entries[start:], *self._entries[:start]]:
+        for entry, group in [*self.entries[start:], *self.entries[:start]]:
             pieces = _list_pieces(entry)
             for piece in pieces or ():
                 if waits and not piece.is_dir():
@@ -183,7 +191,7 @@ class Corpus:
         self, entry: Path, group: Group, after_piece: Callable[[], None], *, waits: bool
     ) -> None:
         notes: list[str] = []
-        records = self._tokenizing.read(group.names, notes)
+        records = self.tokenizing.read(group.names, notes)
         if self._records:
             records = self._count_records(entry, records, after_piece)
         if self._limit == math.inf:  # Whoever does not write the only piece need not read it.
@@ -193,14 +201,14 @@ class Corpus:
                     _note_end(entry, 1, notes)
             return
         count = 0
-        for count, part in enumerate(_cut_pieces(records, self._limit), 1):
-            piece = entry / str(count - 1)
-            if not piece.is_dir():
-                with _lock(piece, waits=waits) as is_mine:
-                    if is_mine and not piece.is_dir():
-                        self._write_piece(piece, group, part)
-            after_piece()
-        group.check_unchanged()
+        with group.expect_unchanged():
+            for count, part in enumerate(_cut_pieces(records, self._limit), 1):
+                piece = entry / str(count - 1)
+                if not piece.is_dir():
+                    with _lock(piece, waits=waits) as is_mine:
+                        if is_mine and not piece.is_dir():
+                            self._write_piece(piece, group, part)
+                after_piece()
         _note_end(entry, count, notes)
 
     def _count_records(
@@ -214,22 +222,17 @@ class Corpus:
     def _write_piece(
         self, piece: Path, group: Group, records: Iterator[tuple[str, Record]]
     ) -> None:
-        partial = piece.with_suffix(".partial")
-        for leftover in (partial, piece):
-            shutil.rmtree(leftover, ignore_errors=True)
-        partial.mkdir(mode=0o770)
-        try:
-            tally = self._tokenizing.write(partial, self._source, group.names, records)
-            group.check_unchanged()
-            with (partial / _TALLY_FILE).open("wb") as file:
+        with stage_folder(piece) as partial, group.expect_unchanged():
+            tally = self.tokenizing.write(partial, self._source, group.names, records)
+            with write_durably(partial / _TALLY_FILE) as file:
                 pickle.dump(tally, file)
-                file.flush()
-                os.fsync(file.fileno())
-            sync_folder(partial)
-        except BaseException:
-            shutil.rmtree(partial)
-            raise
-        partial.rename(piece)
+
+
+def read_tallies(entry: Path) -> Iterator[tuple[Path, Tally]]:
+    """The pieces of an entry that is done, each with its tally."""
+    for piece in _list_pieces(entry) or ():
+        # Only this participant's own tasks write to its scratch volume.
+        yield piece, pickle.loads((piece / _TALLY_FILE).read_bytes())  # noqa: S301
 
 
 def _list_pieces(entry: Path) -> list[Path] | None:

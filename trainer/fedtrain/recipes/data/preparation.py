@@ -15,11 +15,12 @@ from blake3 import blake3
 from fedtrain.contract import DataFacts, DataFile, Note, TrainedFiles
 from fedtrain.errors import DataError, FedtrainError, from_exit_code
 from fedtrain.log import log
-from fedtrain.recipes.data.cache import PiecedDataset, TokenDataset, open_entries
+from fedtrain.recipes.data.cache import SPLITS, PiecedDataset, TokenDataset, open_entries
 from fedtrain.recipes.data.copies import describe_copies
 from fedtrain.recipes.data.encoding import Encoder
 from fedtrain.recipes.data.file_digests import ALGORITHM, HashedFiles, hash_files
 from fedtrain.recipes.data.files import find_files
+from fedtrain.recipes.data.joined_people import join_people
 from fedtrain.recipes.data.named_images import NamedImages, hash_named_images
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.people import UNKNOWN
@@ -35,6 +36,8 @@ from fedtrain.recipes.data.tokenizing import (
     TokenizePass,
 )
 from fedtrain.supervisor.progress import tracker
+
+_PEOPLE_FOLDER = "people"
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,26 +167,29 @@ def _prepare(
             nonlocal images
             with _reading(folder):
                 digests.update(hash_files(folder, names, hashed.notes))
+                for group in groups:  # A file's size and its digest must be of one version.
+                    group.check_unchanged()
                 by_key = {_name_entry(settings, group.names, digests): group for group in groups}
                 if reads_images:
                     images = hash_named_images(tokenizing, by_key, home, tracker.report)
-            return images.keys if images else list(by_key)
+            keys = images.keys if images else list(by_key)
+            return [*keys, _name_whole(keys)]
 
         report = Report(source, len(names), options, encoder, tokenizing.columns)
-        entries = stack.enter_context(open_entries(home, name_entries))
+        *entries, whole = stack.enter_context(open_entries(home, name_entries))
         corpus = Corpus(tokenizing, source, groups, entries, images.records if images else None)
         corpus.tokenize(tracker.report, workers)
-        pieces = {}
         for piece, tally in corpus.list_pieces():
-            report.add(tally)
-            pieces[piece] = tally.stored
+            report.add(piece, tally)
         logged, quoted = report.conclude(corpus.list_notes(), tell_owner)
         lines.extend(logged)
         quotes.extend(quoted)
+        if report.has_people and len(report.pieces) > 1:
+            join_people(corpus, whole / _PEOPLE_FOLDER, tracker.report)
         read = TrainedFiles.from_files(
             _list_files(folder, groups, digests), images.digest if images else None
         )
-        kept, held = (_open_split(pieces, name, report, read, hashed) for name in ("kept", "held"))
+        kept, held = (_open_split(whole, name, report, read, hashed) for name in SPLITS)
         return kept, held
 
     is_first_rank = os.environ.get("RANK", "0") == "0"
@@ -225,6 +231,11 @@ def _name_entry(settings: str, names: Sequence[str], digests: Mapping[str, str])
     return blake3(json.dumps([settings, PIECE_BYTES, files]).encode()).hexdigest(16)
 
 
+def _name_whole(keys: Sequence[str]) -> str:
+    """The entry for what is made of all others, which is thus removed when any of them changes."""
+    return blake3(json.dumps(keys).encode()).hexdigest(16)
+
+
 def _list_files(
     folder: Path, groups: Sequence[Group], digests: Mapping[str, str]
 ) -> list[DataFile]:
@@ -237,17 +248,16 @@ def _list_files(
 
 
 def _open_split(
-    pieces: Mapping[Path, Mapping[str, int]],
-    name: str,
-    report: Report,
-    files: TrainedFiles,
-    hashed: HashedFiles,
+    whole: Path, name: str, report: Report, files: TrainedFiles, hashed: HashedFiles
 ) -> Split:
-    total, stems = report.total, [piece / name for piece in pieces]
+    total = report.total
+    pieces = {piece / name: stored[name] for piece, stored in report.pieces.items()}
+    stems = list(pieces)
     if len(stems) == 1:
         records = TokenDataset(stems[0])
     else:
-        records = PiecedDataset(stems, [stored[name] for stored in pieces.values()])
+        people = whole / _PEOPLE_FOLDER / name if report.has_people else None
+        records = PiecedDataset(whole / name, pieces, people)
     records.longest = total.longest if name == "kept" else None
     skipped = total.counts.skipped.total()
     return Split(records, skipped, files, hashed, stems, total.has_columns, report.lacks_images)

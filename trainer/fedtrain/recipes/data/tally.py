@@ -2,14 +2,21 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.column_report import ColumnReport, ShapeColumns
 from fedtrain.recipes.data.columns import Columns
-from fedtrain.recipes.data.content_report import describe_unknown, join_first
+from fedtrain.recipes.data.content_report import (
+    ContentReport,
+    LabelCounts,
+    describe_unknown,
+    join_first,
+)
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoder
+from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.remedies import mark_warning, warn
 
@@ -28,8 +35,8 @@ class Tally:
         longest: The most ids and the most labels in a row of `kept`.
         has_columns: Whether any record has the columns, whatever the recipe made of it.
         only_left_out: For each file, whether all of its records were left out.
-        label_lines, label_quotes, label_losses: The report on the labels. Records with labels are
-            always a single piece.
+        first_records: For each of the piece's people, the position of their first usable record
+            among all of its records, if `TokenizePass.joins_people`.
     """
 
     counts: Counts
@@ -41,13 +48,17 @@ class Tally:
     unknown_tokens: int = 0
     has_columns: bool = True
     only_left_out: dict[str, bool] = field(default_factory=dict)
-    label_lines: Sequence[str] = ()
-    label_quotes: Sequence[str] = ()
-    label_losses: Sequence[str] = ()
+    labels: LabelCounts = field(default_factory=LabelCounts)
+    first_records: list[int] = field(default_factory=list)
 
 
 class Report:
-    """Adds up the tallies of the `files` that the field `source` names, in their order."""
+    """Adds up the tallies of the `files` that the field `source` names, in their order.
+
+    Attributes:
+        pieces: The `Tally.stored` of each piece.
+        has_people: Whether any piece has `Tally.first_records`.
+    """
 
     def __init__(
         self,
@@ -61,12 +72,15 @@ class Report:
         self._columns = ColumnReport(columns, encoder.reader.advise, for_owner=options.for_owner)
         self.total = Tally(counts=Counts(source, files), quoting=Counts(source, files))
         self.total.has_columns = False
+        self._contents = ContentReport(source, encoder)
+        self.pieces: dict[Path, dict[str, int]] = {}
+        self.has_people = False
 
     @property
     def lacks_images(self) -> bool:
         return bool(self._encoder.reader.image_roles) and not self.total.counts.images
 
-    def add(self, tally: Tally) -> None:
+    def add(self, piece: Path, tally: Tally) -> None:
         total = self.total
         total.counts.merge(tally.counts)
         total.quoting.merge(tally.quoting)
@@ -78,8 +92,9 @@ class Report:
         total.unknown_tokens += tally.unknown_tokens
         for name, is_empty in tally.only_left_out.items():
             total.only_left_out[name] = is_empty and total.only_left_out.get(name, True)
-        total.label_lines, total.label_quotes = tally.label_lines, tally.label_quotes
-        total.label_losses = tally.label_losses
+        self._contents.labels.merge(tally.labels)
+        self.has_people |= bool(tally.first_records)
+        self.pieces[piece] = tally.stored
 
     def conclude(self, notes: Sequence[str], tell_owner: Log) -> tuple[list[str], list[str]]:
         """The lines for the log, and those that only the owner of the data may see.
@@ -88,10 +103,11 @@ class Report:
         """
         options, total, counts = self._options, self.total, self.total.counts
         losses = list(self._find_losses())
-        quotes = [*total.label_quotes, *total.quoting.list_warnings(MAX_NOTES)]
+        quotes = [*self._quote_labels(), *total.quoting.list_warnings(MAX_NOTES)]
         unknown = describe_unknown(self._source, total.unknown_tokens, total.tokens, self._encoder)
         lines = [*counts.describe(options.max_length), *self._columns.describe()]
-        lines += [*total.label_lines[:1], *unknown, *total.label_lines[1:]]
+        label_lines = list(self._contents.describe_labels(list(self.pieces)))
+        lines += [*label_lines[:1], *unknown, *label_lines[1:]]
         if not options.private:  # With a budget, one record would decide whether the task fails.
             try:
                 counts.check()
@@ -112,6 +128,11 @@ class Report:
             lines.append(self._explain_no_tests())
         return lines, quotes
 
+    def _quote_labels(self) -> Iterator[str]:
+        yield from self._contents.labels.unknown.describe()
+        if lost := self._contents.list_lost():
+            yield warn(self._source, f"only skipped records have {join_first(lost)}")
+
     def _explain_no_tests(self) -> str:
         problem = "recipe.data.holdOut: no record was held out"
         if all(shape.used for shape in self._columns.shapes.values()):
@@ -123,9 +144,27 @@ class Report:
 
     def _find_losses(self) -> Iterator[str]:
         """Why the skipped records are not random damage, however few they are."""
-        yield from self.total.label_losses
+        yield from _find_label_losses(self._contents.labels.unknown, self._contents.list_lost())
         if empty := [name for name, is_empty in self.total.only_left_out.items() if is_empty]:
             yield (
                 f"all records of {join_first(empty)} are rejected or not annotated; remove such "
                 "files"
             )
+
+
+def _find_label_losses(unknown: UnknownLabels, lost: Sequence[str]) -> Iterator[str]:
+    """Why the records that were skipped for their labels are not random damage.
+
+    These become errors, which reach the coordinator, so they name no label.
+
+    Args:
+        lost: The labels that only skipped records have.
+    """
+    if repeated := unknown.count_repeated():
+        yield (
+            f"{repeated} records have an unknown label that recurs; add it to recipe.labels, map "
+            "it in recipe.data.labelMap, or remove the records"
+        )
+    if lost:
+        labels = "1 label" if len(lost) == 1 else f"{len(lost)} labels"
+        yield f"skipping leaves {labels} without any record; correct or remove the skipped records"

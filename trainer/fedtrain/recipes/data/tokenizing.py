@@ -1,5 +1,6 @@
 """Reads the records of files, and writes the tokens and the person of each usable one."""
 
+import contextlib
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -13,13 +14,13 @@ from fedtrain.recipes.data.cache import write_tokens
 from fedtrain.recipes.data.column_report import MAX_NAMES, ColumnReport, describe_fields
 from fedtrain.recipes.data.columns import RememberingColumns
 from fedtrain.recipes.data.composition import compose_texts
-from fedtrain.recipes.data.content_report import ContentReport, join_first
+from fedtrain.recipes.data.conflicts import write_labeled
+from fedtrain.recipes.data.content_report import ContentReport
 from fedtrain.recipes.data.copies import write_hashes
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.encoding import Encoded, Encoder
 from fedtrain.recipes.data.holdout import is_held_out
 from fedtrain.recipes.data.images import BadImage, SharedImages
-from fedtrain.recipes.data.labels import UnknownLabels
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.places import write_places
 from fedtrain.recipes.data.record_types import (
@@ -32,7 +33,7 @@ from fedtrain.recipes.data.record_types import (
     UnusableRecord,
     try_record,
 )
-from fedtrain.recipes.data.remedies import Caution, warn
+from fedtrain.recipes.data.remedies import Caution
 from fedtrain.recipes.data.tally import Tally
 from fedtrain.recipes.data.values import read_text
 
@@ -80,11 +81,16 @@ class TokenizePass:
 
     @property
     def needs_single_pass(self) -> bool:
-        """Whether people are numbered, or labels or images are compared, across all records."""
+        """Whether there is a budget, or a record's person or split depends on earlier ones."""
         options = self._options
-        has_people = options.one_record_per_patient or "patient" in options.columns
         splits_images = bool(options.hold_out and self.reader.image_roles)
-        return has_people or options.private or splits_images or bool(self.reader.label_names)
+        return options.private or options.one_record_per_patient or splits_images
+
+    @property
+    def joins_people(self) -> bool:
+        """Whether the people of several pieces are matched, for which files are parsed again."""
+        is_wanted = "patient" in self._options.columns or bool(self.reader.label_names)
+        return is_wanted and not self.needs_single_pass
 
     def read(self, names: Sequence[str], notes: list[str]) -> Iterator[tuple[str, Record]]:
         """Each record with the name of its file. `notes` gets what the log should say of those."""
@@ -104,16 +110,18 @@ class TokenizePass:
         """
         tally = Tally(counts=Counts(source, len(names)), quoting=Counts(source, len(names)))
         tally.has_columns = False
-        known, unknown = people.People(names), UnknownLabels()
+        known = people.People(names)
         report = ColumnReport(self.columns, self.reader.advise, for_owner=self._options.for_owner)
         contents = ContentReport(source, self._encoder)
         sides = SharedImages[bool]()
+        labeled = write_labeled(piece) if self.reader.label_names else contextlib.nullcontext()
         with (
             write_tokens(piece / "kept") as keep,
             write_tokens(piece / "held") as hold_out,
             write_hashes(piece / "kept") as note_kept,
             write_hashes(piece / "held") as note_held,
             write_places(piece / "kept") as place_kept,
+            labeled as note_labeled,
         ):
             for name, record in self._encoder.read_ahead(records, self.columns):
                 report.add(record)
@@ -128,12 +136,15 @@ class TokenizePass:
                 tally.only_left_out[name] = is_left_out and tally.only_left_out.get(name, True)
                 if isinstance(found, UnusableRecord):
                     tally.counts.skip(record.location, found)
-                    unknown.add(found)
+                    contents.labels.unknown.add(found)
                     if not is_left_out and not isinstance(record.values, UnusableRecord):
                         try_record(contents.add_skipped, record.values)
                     continue
                 # All windows of a text have its person, and are on its side of the split.
                 person = self._number_person(known, found, name, record)
+                is_new_person = person == len(tally.first_records)
+                if is_new_person and self.joins_people:
+                    tally.first_records.append(tally.counts.read)
                 for window in found.record.list_windows():
                     (hold_out if found.is_held_out else keep)(window, person)
                     if not found.is_held_out:
@@ -141,17 +152,14 @@ class TokenizePass:
                     tally.stored["held" if found.is_held_out else "kept"] += 1
                 (note_held if found.is_held_out else note_kept)(found.record.key)
                 contents.add(found.record, record.location)
+                if note_labeled is not None:
+                    note_labeled(found.record, record.location)
                 _count(tally, found, record.location, is_test=source == TEST_FILES)
                 if found.record.owner_remarks and not self._options.for_owner:
                     tally.counts.remark(record.location, [_HAS_UNREAD])
         tally.shapes = report.shapes
         tally.tokens, tally.unknown_tokens = contents.tokens, contents.unknown
-        lost = contents.list_lost(unknown.guess_meanings(self.reader.label_names))
-        quotes = list(unknown.describe())
-        if lost:
-            quotes.append(warn(source, f"only skipped records have {join_first(lost)}"))
-        tally.label_lines, tally.label_quotes = list(contents.describe_labels()), quotes
-        tally.label_losses = list(_find_losses(unknown, lost))
+        tally.labels = contents.labels
         return tally
 
     def _number_person(
@@ -186,13 +194,13 @@ class TokenizePass:
         columns = self.columns
         unread = columns.list_unread(values, names)
         record = self._encoder.encode_record(compose_texts(values, columns, names), columns, unread)
-        person, share = self._read_person(values), self._options.hold_out
+        person, share = self.read_person(values), self._options.hold_out
         key = record.key if document is None else document.digest
         if record.images:  # The side then depends on neither the order nor the questions.
             key = record.images[0].digest
         return _Encoded(record, person, bool(share) and is_held_out(key, person, share))
 
-    def _read_person(self, values: Mapping[str, object]) -> str | None:
+    def read_person(self, values: Mapping[str, object]) -> str | None:
         """Return the id in the named column or else in `patient`, or None without such a column."""
         options, column = self._options, f"column {self.columns.name('patient')}"
         if "patient" not in values:
@@ -229,21 +237,3 @@ def _count(tally: Tally, found: _Encoded, location: Location, *, is_test: bool) 
     for row in () if found.is_held_out else record.rows:
         ids, labels = max(ids, len(row.ids)), max(labels, len(row.labels))
     tally.longest = ids, labels
-
-
-def _find_losses(unknown: UnknownLabels, lost: Sequence[str]) -> Iterator[str]:
-    """Why the records that were skipped for their labels are not random damage.
-
-    These become errors, which reach the coordinator, so they name no label.
-
-    Args:
-        lost: The labels that only skipped records have.
-    """
-    if repeated := unknown.count_repeated():
-        yield (
-            f"{repeated} records have an unknown label that recurs; add it to recipe.labels, map "
-            "it in recipe.data.labelMap, or remove the records"
-        )
-    if lost:
-        labels = "1 label" if len(lost) == 1 else f"{len(lost)} labels"
-        yield f"skipping leaves {labels} without any record; correct or remove the skipped records"
