@@ -31,7 +31,8 @@ from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
 from fedtrain.models.factory import create_weights
-from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.sealing import __main__ as key_holder
 from fedtrain.sealing import key_holder as openings
 

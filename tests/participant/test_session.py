@@ -33,9 +33,9 @@ from fedtrain.files import publication, tensorfile
 from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
 from fedtrain.models.factory import create_weights
 from fedtrain.participant import exchange_store
-from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.local_layers import LocalLayers
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.session import Session
 from fedtrain.participant.submit_checks import check_submissions, clean_metrics
 from fedtrain.participant.task_source import TaskSource

@@ -13,7 +13,8 @@ from fedtrain.errors import FedtrainError
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.roster import Roster
 from fedtrain.models.factory import create_weights
-from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.exchange_store import Store
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.task_source import TaskSource
 from fedtrain.privacy import ledger
 from tests.support.privacy.hospital import classify, records, small_model

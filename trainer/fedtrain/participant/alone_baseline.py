@@ -29,8 +29,9 @@ from fedtrain.files.layout import Array
 from fedtrain.files.lora_pairs import find_pairs
 from fedtrain.files.schema import TensorSpec
 from fedtrain.models.weights import Weights
-from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.local_layers import MODEL_FILE, LocalTensors
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
 from fedtrain.supervisor.progress import tracker

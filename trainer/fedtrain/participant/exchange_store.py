@@ -7,108 +7,59 @@ once enough participants are done, `fedtrain.aggregation` reads their files.
 The global model is hashed when it is loaded and again when the update is computed, so an update is
 always relative to the model whose digest its receipt names. Tensors are read and written in tiles,
 without torch. Each rank of a sharded model publishes its own part; otherwise rank 0 publishes.
+The modules in `publishing` write the tensors and sign the receipt.
 """
 
-import contextlib
-import errno
 import math
-import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import numpy as np
-
 from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedTensors
 from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import (
-    BASE_ENV,
-    COUNTS_SIZE_LIMIT,
-    DIGESTS_ENV,
     EVALUATION_LABEL,
     MANIFEST_FILE,
     METRICS_LIMIT,
-    MODEL_FILE,
     PERSONALIZATION_LABEL,
     READING,
     READING_KEY,
     RECEIPT_FILE,
     SCHEMA_FILE,
     UPDATE_FILE,
-    Counts,
     ModelRef,
     ParticipantTask,
     Receipt,
     Role,
-    add_history,
     base_digest,
-    encode_counts,
-    name_counts_file,
 )
 from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.distributed.shared_file import SharedPublication, SharedWriter
-from fedtrain.errors import ContractError, DataError, ExchangeError, TryAgain, is_disk_full
-from fedtrain.files import (
-    adapter_config,
-    base_listing,
-    base_model,
-    codecs,
-    model_config,
-    model_history,
-    page_cache,
-    publication,
-)
+from fedtrain.errors import ContractError, DataError
+from fedtrain.files import base_listing, base_model, codecs, model_config, page_cache, publication
 from fedtrain.files.base_fingerprint import Fingerprint, add_to_schema, read_from_schema
 from fedtrain.files.digest import algorithm_of
-from fedtrain.files.layout import Array, Tiles
-from fedtrain.files.lora_pairs import CONFIG_FILE, unscale_config
+from fedtrain.files.layout import Tiles
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import Publication
-from fedtrain.files.schema import Schema, TensorSpec
+from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import read_text
-from fedtrain.identity.statements import digest_task
 from fedtrain.log import log
-from fedtrain.models.adapters import check_frozen, has_base_layers
+from fedtrain.models.adapters import has_base_layers
 from fedtrain.models.name_prefixes import match_names
-from fedtrain.models.weights import TILE, Weights, align_tiles
+from fedtrain.models.weights import Weights
 from fedtrain.participant import recipe_reading
 from fedtrain.participant.global_model import GlobalModel, check_schema, model_errors
+from fedtrain.participant.publishing import initial_model, signing
+from fedtrain.participant.publishing.errors import exchange_errors
+from fedtrain.participant.publishing.submission import Submission, build_counts_file
+from fedtrain.participant.publishing.update_writer import UpdateWriter, keep_tiles_in_heap
 from fedtrain.sealing import fixed_point
 
 if TYPE_CHECKING:
-    from fedtrain.identity.credentials import ParticipantIdentity
     from fedtrain.privacy.accounting.shares import Share
     from fedtrain.sealing.masks import UpdateMasker
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Submission:
-    """The result that a script submits for a round.
-
-    seconds: time from the start of the loop's body to `submit`. steps, learning_rate, norm: the
-    round's optimizer steps, see `fedtrain.optim.effective_steps`; the last two are None unless the
-    strategy needs them. epsilon: what this training has spent of the privacy budget, if it has one.
-    counts: the counts behind the metrics of an evaluation. not_finite: the metrics that it found to
-    be NaN or infinite, which `metrics` omits.
-    """
-
-    samples: int
-    steps: int = 0
-    learning_rate: float | None = None
-    norm: float | None = None
-    seconds: float = 0.0
-    metrics: Mapping[str, float]
-    epsilon: float | None = None
-    counts: Counts | None = None
-    not_finite: tuple[str, ...] = ()
-
-    @property
-    def length(self) -> float:
-        """The round's length η ‖a‖₁, as `fedtrain.optim.effective_steps` defines it."""
-        assert self.learning_rate is not None, "counted"
-        assert self.norm is not None, "counted"
-        return self.learning_rate * self.norm
 
 
 MODEL_UNCHANGED = (
@@ -180,41 +131,28 @@ class Store:
         files: texts that are published with the model. base_files: those of the frozen base model.
         fingerprint: that of its tensors. Raises ContractError (BadFiles, AdapterUnsupported).
         """
-        schema, files = weights.schema, self._prepare_files(files or {})
-        if has_base_layers(schema) and files.keys() & {"config.json", CONFIG_FILE}:
-            raise ContractError(
-                "AdapterUnsupported",
-                "the model has PEFT's layers inside, so from_pretrained could not open its export; "
-                "make the adapter with get_peft_model, and train the model that it returns",
-            )
-        base = os.environ.get(BASE_ENV) if self.ranks.rank == 0 else None
-        earlier = model_history.find_history(Path(base)) if base else []
-        text = add_history(
-            schema.to_json(), self.task.training, self.task.uid, earlier, self.lowest_reading
+        texts = initial_model.prepare_files(files or {}, averages_products=self.averages_products)
+        initial_model.check_exportable(weights.schema, texts)
+        schema_text = initial_model.describe_schema(
+            weights.schema, self.task, self.ranks, self.lowest_reading
         )
         if fingerprint is not None:
-            text = add_to_schema(text, fingerprint)
+            schema_text = add_to_schema(schema_text, fingerprint)
         if base_files:
-            text = base_listing.add_to_schema(text, base_files)
-        with _exchange_errors(), SharedPublication(self.ranks, self.output, MANIFEST_FILE) as new:
-            path, metadata = new.path / MODEL_FILE, {"format": "pt"}
-            algorithm = algorithm_of(os.environ.get(DIGESTS_ENV, ""))
-            with SharedWriter(self.ranks, path, schema.layout(), metadata, algorithm) as file:
-                for spec in schema.tensors:
-                    for start, tile in weights.values(spec.name):
-                        file.write(spec.name, start, _check_finite(spec, tile))
-                digest = file.digest()
+            schema_text = base_listing.add_to_schema(schema_text, base_files)
+        with exchange_errors(), SharedPublication(self.ranks, self.output, MANIFEST_FILE) as new:
+            digest, size = initial_model.write_tensors(weights, new.path, self.ranks)
             manifest = Manifest(
                 training=self.task.uid,
                 round=self.task.round,
                 n=self.task.attempt,
                 base=None,
                 digest=digest,
-                size=file.size,
-                files=model_config.compute_digests(files),
+                size=size,
+                files=model_config.compute_digests(texts),
                 base_model=base_digest(base_files) if base_files else None,
             )
-            return new.commit(manifest.to_json(), {SCHEMA_FILE: text, **files})
+            return new.commit(manifest.to_json(), {SCHEMA_FILE: schema_text, **texts})
 
     def read_manifest(self) -> Manifest | None:
         """Manifest of the task's global model, or None if fedtrain did not publish the model.
@@ -287,55 +225,28 @@ class Store:
         """
         if self.task.shared_noise is not None:
             raise ContractError("BadTask", "with shared noise, no difference of weights is sent")
+        if state is None:
+            state = State()
         codec = self._codec()
         feedback = codec is not None and codec.feedback
-        moved = False
-        _keep_tiles_in_heap()
+        keep_tiles_in_heap()
         with (
-            _exchange_errors(),
+            exchange_errors(),
             SharedPublication(self.ranks, self.output) as new,
             self.open_model() as base,
             RoundStateWriter(
                 self.round_state(), base.schema, feedback=feedback, ranks=self.ranks
-            ) as writer,
+            ) as state_writer,
         ):
             seal = self._create_seal(base.schema, weights)
-            wanted = codecs.update_schema(base.schema, codec) if seal is None else seal.schema
-            layout = wanted.layout()
-            path, algorithm = new.path / UPDATE_FILE, algorithm_of(self._model.digest)
-            lasting = page_cache.updates_are_flushed()
-            with SharedWriter(
-                self.ranks,
-                path,
-                layout,
-                self._update_metadata,
-                algorithm=algorithm,
-                lasting=lasting,
-            ) as file:
-                for spec in base.schema.tensors:
-                    if spec.kind == "frozen":
-                        check_frozen(spec.name, weights.deltas(spec.name, base.tiles(spec.name)))
-                        continue
-                    tensor_codec = codec if spec.kind == "parameter" else None
-                    unit = tensor_codec.unit if tensor_codec else None
-                    if seal is not None:
-                        unit = 4  # see fedtrain.sealing.fixed_point.mask_offsets
-                    if spec.kind == "integer":
-                        changed = weights.values(spec.name)
-                    else:
-                        changed = weights.deltas(spec.name, base.tiles(spec.name), unit or 1)
-                    for start, tile in align_tiles(changed, unit):
-                        moved = moved or (spec.kind != "integer" and bool(tile.any()))
-                        if seal is not None:
-                            hidden = seal.mask(spec.name, start, _check_finite(spec, tile))
-                            file.write(spec.name, start, hidden)
-                        elif tensor_codec is None:
-                            file.write(spec.name, start, _check_finite(spec, tile))
-                        else:
-                            _write_encoded(file, tensor_codec, writer, spec, start, tile)
+            schema = codecs.update_schema(base.schema, codec) if seal is None else seal.schema
+            with self._create_update_file(new.path, schema) as file:
+                writer = UpdateWriter(file=file, codec=codec, seal=seal, state=state_writer)
+                has_changed = writer.write(weights, base)
                 digest = file.digest()
             base.verify()
-            if not any(self.ranks.gather(moved)) and self.ranks.rank == 0:
+            changes = self.ranks.gather(has_changed)
+            if not any(changes) and self.ranks.rank == 0:
                 # An update of zeros is allowed, but nearly always means that the script trained a
                 # copy of the model.
                 log(MODEL_UNCHANGED)
@@ -345,14 +256,25 @@ class Store:
             if seal is not None:
                 seal.warn_of_rounding()
                 receipt = replace(receipt, seeds=seal.seeds, bound=seal.bound)
-            writer.commit(state if state is not None else State(), saved)
-            return new.commit(self._sign(receipt, base.schema).to_json())
+            state_writer.commit(state, saved)
+            signed = signing.sign_receipt(self.task, receipt, base.schema)
+            return new.commit(signed.to_json())
+
+    def _create_update_file(self, folder: Path, schema: Schema) -> SharedWriter:
+        return SharedWriter(
+            self.ranks,
+            folder / UPDATE_FILE,
+            schema.layout(),
+            self._update_metadata,
+            algorithm=algorithm_of(self._model.digest),
+            lasting=page_cache.updates_are_flushed(),
+        )
 
     def plan_share(self) -> "Share":
         """This participant's share of the noise. Raises the errors of `shares.plan_share`."""
         from fedtrain.privacy.accounting import shares
 
-        identity = self._load_identity()
+        identity = signing.load_identity(self.task)
         return shares.plan_share(self.task, None if identity is None else identity.roster)
 
     def read_schema(self, weights: Weights) -> Schema:
@@ -369,20 +291,11 @@ class Store:
         """
         from fedtrain.privacy.share_masker import ShareMasker
 
-        identity = self._load_identity()
+        identity = signing.load_identity(self.task)
         assert identity is not None, "the share was planned"
         seal = ShareMasker(self.task, identity, schema, sums)
-        with _exchange_errors(), SharedPublication(self.ranks, self.output) as new:
-            path, algorithm = new.path / UPDATE_FILE, algorithm_of(self._model.digest)
-            layout, lasting = seal.schema.layout(), page_cache.updates_are_flushed()
-            with SharedWriter(
-                self.ranks,
-                path,
-                layout,
-                self._update_metadata,
-                algorithm=algorithm,
-                lasting=lasting,
-            ) as file:
+        with exchange_errors(), SharedPublication(self.ranks, self.output) as new:
+            with self._create_update_file(new.path, seal.schema) as file:
                 for name, start, tile in seal.mask_tiles():
                     file.write(name, start, tile)
                 digest = file.digest()
@@ -393,7 +306,7 @@ class Store:
 
     def _create_seal(self, schema: Schema, weights: Weights) -> "UpdateMasker | None":
         """Make this update's masks, and the scale that limits the update's norm; collective."""
-        identity = self._load_identity()
+        identity = signing.load_identity(self.task)
         if self.task.sealing is None or identity is None:
             return None
         from fedtrain.sealing.masks import UpdateMasker
@@ -412,29 +325,10 @@ class Store:
 
         Raises ContractError if this participant cannot sign for the task's roster.
         """
-        identity = self._load_identity()
+        identity = signing.load_identity(self.task)
         if self.task.sealing is None or identity is None:
             return ""
         return identity.derive_secret(self.task.uid)
-
-    def _sign(self, receipt: Receipt, schema: Schema) -> Receipt:
-        identity = self._load_identity()
-        if identity is None:
-            return receipt
-        if identity.roster.signs_tasks:
-            sealed_schema = None if self.task.sealing is None else schema
-            receipt = replace(receipt, task=digest_task(self.task, sealed_schema))
-        return identity.sign_receipt(receipt)
-
-    def _load_identity(self) -> "ParticipantIdentity | None":
-        if self.task.roster is None or self.task.role is not Role.TRAIN:
-            return None
-        # Only signed updates need the package `cryptography`, which this import loads.
-        from fedtrain.identity import credentials
-
-        identity = credentials.load_identity(self.task.participant, self.task.roster)
-        identity.check_sealing(self.task.sealing)
-        return identity
 
     def publish_evaluation(self, submission: Submission) -> str:
         """Publish this participant's metrics for the task's global model."""
@@ -443,15 +337,15 @@ class Store:
         room = METRICS_LIMIT - len(submission.metrics)
         spoiled = dict.fromkeys(submission.not_finite[:room], math.nan)
         submission = replace(submission, metrics={**spoiled, **submission.metrics})
-        files = _encode_counts(metrics=submission.counts)
-        with _exchange_errors(), Publication(self.output, label=EVALUATION_LABEL) as new:
+        files = build_counts_file(metrics=submission.counts)
+        with exchange_errors(), Publication(self.output, label=EVALUATION_LABEL) as new:
             return new.commit(self._build_receipt(submission, None, 0).to_json(), files)
 
     def publish_personalization(self, submission: Submission, before: Submission) -> str:
         """Publish the metrics from before and after a participant's personalization."""
         receipt = replace(self._build_receipt(submission, None, 0), before=before.metrics)
-        files = _encode_counts(metrics=submission.counts, before=before.counts)
-        with _exchange_errors(), Publication(self.output, label=PERSONALIZATION_LABEL) as new:
+        files = build_counts_file(metrics=submission.counts, before=before.counts)
+        with exchange_errors(), Publication(self.output, label=PERSONALIZATION_LABEL) as new:
             return new.commit(receipt.to_json(), files)
 
     def _build_receipt(self, submission: Submission, digest: str | None, size: int) -> Receipt:
@@ -502,79 +396,3 @@ class Store:
         adapters = self.task.adapters
         rank = adapters.get("rank") if adapters and self.averages_products else None
         return GlobalModel(self.root, self._model, self.ranks, rank, hashed=hashed)
-
-    def _prepare_files(self, files: Mapping[str, str]) -> dict[str, str]:
-        """The texts to publish with the model. Raises ContractError if a text is not allowed."""
-        files = dict(files)
-        if CONFIG_FILE in files and self.averages_products:
-            files[CONFIG_FILE] = unscale_config(files[CONFIG_FILE])
-        try:
-            model_config.check(files)
-        except ValueError as error:
-            raise ContractError("BadFiles", f"rounds(model, files=...): {error}") from error
-        if CONFIG_FILE in files:
-            files[CONFIG_FILE] = adapter_config.make_portable(files[CONFIG_FILE])
-        return files
-
-
-def _encode_counts(**parts: Counts | None) -> dict[str, str]:
-    """The file with the counts, if all parts have some. Raises ContractError if it is too large."""
-    given = {part: counts for part, counts in parts.items() if counts is not None}
-    if len(given) < len(parts):
-        return {}
-    if len(text := encode_counts(given)) > COUNTS_SIZE_LIMIT:
-        message = f"the counts take more than {COUNTS_SIZE_LIMIT >> 20} MiB; use shorter labels"
-        raise ContractError("BadMetric", message)
-    return {name_counts_file(given["metrics"]): text}
-
-
-def _keep_tiles_in_heap() -> None:
-    """Keep glibc from returning each tile's temporary arrays to the system, and faulting them in.
-
-    It trims its heap once twice the largest freed allocation is unused; see mallopt(3).
-    """
-    np.empty(4 * TILE, np.float32)
-
-
-def _check_finite(spec: TensorSpec, tile: Array) -> Array:
-    if spec.kind != "integer" and not np.isfinite(tile).all():
-        raise DataError(
-            "NotFinite",
-            f"tensor {spec.name!r} holds NaN or infinite values; lower the learning rate, or check "
-            "the data",
-        )
-    return tile
-
-
-def _write_encoded(
-    file: SharedWriter,
-    codec: codecs.Codec,
-    writer: RoundStateWriter,
-    spec: TensorSpec,
-    start: int,
-    deltas: Array,
-) -> None:
-    """Encode and write some elements of a parameter; save the codec's error for the next update."""
-    wanted = _check_finite(spec, writer.add_residual(spec.name, start, deltas))
-    parts = codec.encode(wanted)
-    # A codec may round the largest numbers to infinity, so check the decoded values, too.
-    sent = _check_finite(spec, codecs.to_fp32(codec.decode(parts, wanted.size)))
-    for number, (part, values) in enumerate(zip(codec.parts(spec.shape), parts, strict=True)):
-        first, _ = codec.part_range(number, start, start + wanted.size)
-        file.write(spec.name + part.suffix, first, values)
-    if writer.feedback:
-        writer.write_residual(spec.name, start, np.subtract(wanted, sent, out=sent))
-
-
-@contextlib.contextmanager
-def _exchange_errors() -> Iterator[None]:
-    """Turn an OSError of the exchange volume into an ExchangeError or TryAgain with a reason."""
-    try:
-        yield
-    except OSError as error:
-        message = f"cannot publish: {error}"
-        if is_disk_full(error):
-            raise ExchangeError("ExchangeFull", message) from error
-        if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-            raise ExchangeError("ExchangeNotWritable", message) from error
-        raise TryAgain("ExchangeFailed", message) from error

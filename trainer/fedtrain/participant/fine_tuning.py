@@ -6,8 +6,8 @@ from dataclasses import replace
 from fedtrain.errors import FedtrainError
 from fedtrain.optim.correction import Correction
 from fedtrain.participant import seeds
-from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.fine_tuned_model import FineTunedModel
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
 

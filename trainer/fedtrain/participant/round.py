@@ -17,8 +17,8 @@ from fedtrain.optim.proximal import Proximal
 from fedtrain.participant import seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
-from fedtrain.participant.exchange_store import Submission
 from fedtrain.participant.head_start import HeadStart
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.submit_checks import clean_metrics, parse_samples
 from fedtrain.supervisor.progress import tracker
 

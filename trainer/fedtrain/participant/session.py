@@ -28,9 +28,10 @@ from fedtrain.optim.correction import Correction
 from fedtrain.optim.proximal import TERM_UNUSED, Proximal
 from fedtrain.participant import label_check, seeds
 from fedtrain.participant.checkpointing import Checkpointer
-from fedtrain.participant.exchange_store import Store, Submission
+from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.head_start import HeadStart
 from fedtrain.participant.local_layers import LocalLayers
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.sample_answers import SampleAnswers
 from fedtrain.participant.scaffold import ControlVariates, has_saved_control

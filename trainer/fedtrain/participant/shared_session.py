@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from fedtrain.contract import ParticipantTask
 from fedtrain.errors import ContractError, FedtrainError
 from fedtrain.optim.correction import Correction
-from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate, Session
 from fedtrain.participant.tokenizer_check import check_exported_files

@@ -11,7 +11,7 @@ import numpy as np
 from fedtrain.contract import METRIC_NAME, METRICS_LIMIT, TEXT_METRICS, Counts, TextCounts
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
-from fedtrain.participant.exchange_store import Submission
+from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.sample_answers import SampleAnswers
 
 MAX_SAMPLES = 2**53
