@@ -91,8 +91,11 @@ Hugging Face's libraries count the records, and their warnings quote lengths and
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command after `--` and return the exit code of the container."""
+    command = list(arguments)
+    if command[:1] == ["--"]:
+        del command[0]
     try:
-        verdict = _launch(list(arguments[1:] if arguments[:1] == ["--"] else arguments))
+        verdict = _launch(command)
     except FedtrainError as error:
         verdict = Verdict.failure(error.exit, error.reason, str(error))
     return _finish(verdict)
@@ -106,7 +109,8 @@ def _launch(command: list[str]) -> Verdict:
         raise ContractError("NoTask", f"{TASK_ENV} is not set; run the script directly instead")
     folder = Path(os.environ.get(ROOT_ENV, MOUNT)) / task.output
     previous = read_result(task.role, folder)
-    if previous is not None and (is_local_only(task) or not is_resident(os.environ)):
+    has_later_tasks = is_resident(os.environ) and not is_local_only(task)
+    if previous is not None and not has_later_tasks:
         log(f"{task.output} already has a receipt; skipping the command")
         return Verdict(exit=Exit.OK, message=previous)
     if is_local_only(task):
@@ -155,7 +159,8 @@ def _run(
     `given` is the task as the launcher received it, and `task` is what the script gets. They differ
     for a local-only task, which loses its budget, and in a trial that needs throwaway keys.
     """
-    nodes, node = int(os.environ.get("PET_NNODES", "1")), int(os.environ.get("PET_NODE_RANK", "0"))
+    nodes = int(os.environ.get("PET_NNODES", "1"))
+    node = int(os.environ.get("PET_NODE_RANK", "0"))
     prepare_environment(environment, nodes)
     if task.budget is not None:
         environment = _QUIET_LIBRARIES | environment
@@ -187,8 +192,11 @@ def _run(
         if is_resident(environment):
             # In a resident pod, the receipt of the first round may be deleted by now, and says
             # nothing about later rounds.
-            clean = code == 0 and not process.outcomes() and process.has_published()
-            result = (result or Message()) if clean else None
+            has_ended_cleanly = code == 0 and not process.outcomes() and process.has_published()
+            if not has_ended_cleanly:
+                result = None
+            elif result is None:
+                result = Message()
         if result is not None:
             # The receipt counts even if the script failed afterwards: after a restart this
             # container would find the receipt and exit with 0.

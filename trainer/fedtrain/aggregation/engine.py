@@ -44,8 +44,9 @@ def aggregate(task: AggregateTask, root: Path, threads: int, peers: Peers | None
         OSError: The exchange volume failed.
     """
     stopwatch = Stopwatch()
-    peers = peers or SingleShard(task, root)
-    published = _find_published(task, root)
+    if peers is None:
+        peers = SingleShard(task, root)
+    published = _find_published(task, root)  # by an earlier attempt
     if published is None:
         published = _try_publish(task, root, threads, peers)
     if published is None or peers.index > 0:

@@ -121,7 +121,8 @@ def read_task(environment: Mapping[str, str]) -> Task:
 
 def run_task(environment: Mapping[str, str]) -> Message:
     """Run the task in FEDTRAIN_TASK. Raises FedtrainError, or OSError if a volume fails."""
-    task, root = read_task(environment), Path(environment.get(ROOT_ENV, MOUNT))
+    task = read_task(environment)
+    root = Path(environment.get(ROOT_ENV, MOUNT))
     match task:
         case PrepareTask():
             return prepare.prepare(task, root)

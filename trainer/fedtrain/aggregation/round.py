@@ -114,23 +114,27 @@ class AggregationRound:
         """Write the next model to `folder`. Raises VerdictsError if too few updates are valid."""
         with ExitStack() as files:
             writer = self.open_writer(files, folder)
+            # Some faults show only while an update is read, and the sum then restarts without it.
             while True:
                 acceptance.check_quorum(self.task, self.strategy, candidates)
                 factors = self._collect_factors(candidates, writer)
                 measured = None
                 if weighting.needs_measuring(self.task, self.strategy):
                     measured = self._measure(candidates, factors.updates)
-                    if invalid := self._find_invalid(candidates, measured):
+                    invalid = self._find_invalid(candidates, measured)
+                    if invalid:
                         candidates = acceptance.reject_and_log(candidates, invalid)
                         continue
                 report = self._reduce(candidates, factors, measured, writer)
-                if invalid := self._find_invalid(candidates, report):
+                invalid = self._find_invalid(candidates, report)
+                if invalid:
                     candidates = acceptance.reject_and_log(candidates, invalid)
                     continue
                 self.check_base(report)
                 residuals = self._find_residuals(factors, report)
                 sizes = writer.finish(self.peers.index, self.peers.count)
-                written = self._all_gather(PassReport(residuals=residuals, written=sizes))
+                own_part = PassReport(residuals=residuals, written=sizes)
+                written = self._all_gather(own_part)
                 return self.build_result(candidates, factors.weights, report, written)
 
     def publish(self, result: RoundResult, output: UnpublishedFolder) -> str:

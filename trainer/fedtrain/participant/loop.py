@@ -8,7 +8,6 @@ FEDTRAIN_TASK, and in a resident pod also the later ones from the hub. For each 
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType, TracebackType
@@ -91,19 +90,20 @@ def rounds(
         _install_excepthook()
     first = read_task()
     devices.check_script(model)
-    start = gpu_check.choose_start(devices.find_gpu_to_check(model))
-    ranks = SyncedRanks(collective.join(torch_model=not isinstance(model, Mapping), start=start))
+    ranks = _join_ranks(model)
     if first is None:
         yield from _run_standalone(model, evaluate, personal, personal_optimizer, ranks)
         return
-    source = TaskSource(Path(os.environ.get(ROOT_ENV, MOUNT)), first, ranks)
+    root = Path(os.environ.get(ROOT_ENV, MOUNT))
+    source = TaskSource(root, first, ranks)
     optimizer_state = OptimizerState(model, optimizer, ranks)
     head_start = HeadStart(optimizer, source, ranks)
     layers: LocalLayers | None = None
     for store in _pending_tasks(source, ranks):
         tracker.begin(store.task, ranks.rank)
         head_start.begin_task(store.task)
-        if is_private := store.task.budget is not None:
+        is_private = store.task.budget is not None
+        if is_private:
             outcome.mark_budget()
         is_alone = store.task.role is Role.ALONE
         if layers is None:  # the first task decides how the models are read, for all later ones too
@@ -112,8 +112,11 @@ def rounds(
             devices.log_model(model, computes=store.task.role is not Role.INIT)
         if is_private and source.is_resident and initial is not None:
             initial.forget_records(frozen)
-        session = _choose_session(store.task)(
-            store=replace(store, ranks=ranks) if layers.all_weights.sharded else store,
+        if layers.all_weights.sharded:  # each rank then reads and writes its own rows
+            store = replace(store, ranks=ranks)
+        session_class = _choose_session(store.task)
+        session = session_class(
+            store=store,
             ranks=ranks,
             layers=layers,
             model=model,
@@ -129,9 +132,19 @@ def rounds(
             from fedtrain.participant.alone_baseline import train_alone
 
             yield from train_alone(session, evaluate)
-        else:
-            with mute_model_warnings() if is_private else nullcontext():
+        elif is_private:
+            with mute_model_warnings():
                 yield from session.run(evaluate)
+        else:
+            yield from session.run(evaluate)
+
+
+def _join_ranks(model: Any) -> SyncedRanks:
+    """Connect to the participant's other ranks, and check their GPUs on the way; collective."""
+    gpu = devices.find_gpu_to_check(model)
+    start = gpu_check.choose_start(gpu)
+    is_torch = not isinstance(model, Mapping)
+    return SyncedRanks(collective.join(torch_model=is_torch, start=start))
 
 
 def _choose_session(task: ParticipantTask) -> type[Session]:
@@ -164,11 +177,12 @@ def _split_models(
     model: Any, personal: Any, personal_optimizer: Any, store: Store, ranks: SyncedRanks
 ) -> tuple[LocalLayers, "FrozenBase | None"]:
     """Split the script's models into exchanged tensors, local ones, and an adapter's base."""
-    task, frozen = store.task, None
+    task = store.task
     adapted, whole = _find_adapter(model, store, ranks)
     weights = create_weights(model, ranks, task.adapters, whole=whole)
     own = None if personal is None else PersonalModel(personal, personal_optimizer, whole=whole)
     layers = LocalLayers(weights, include=task.include, exclude=task.exclude, personal=own)
+    frozen = None
     if adapted is not None:
         from fedtrain.participant.frozen_base import FrozenBase
 

@@ -226,21 +226,28 @@ class ReducePass(UnitPass):
         if self._server.strategy.coordinatewise:
             return self._combine_coordinatewise(reader, start, stop, buffers)
         weighting = self._weighting
-        weights = weighting.coefficients if spec.kind == "parameter" else weighting.buffers
+        is_parameter = spec.kind == "parameter"
+        weights = weighting.coefficients if is_parameter else weighting.buffers
+        size = stop - start
+        exponent = weighting.exponents.get(spec.name, 0)
         total = buffers.get_sum(self._server.precision)
-        total.start(stop - start, weighting.exponents.get(spec.name, 0))
-        sums = self._start_slot_sums(spec, stop - start, buffers)
+        total.start(size, exponent)
+        sums = self._start_slot_sums(spec, size, buffers)
         for group in _read_batches(reader, start, stop, buffers):
             counted = [(position, value) for position, value in group if weights[position]]
             _add_batch(total, counted, weights)  # FedAvg's sum: total += weight * update
             for slot, running in sums.items():
                 _add_batch(running, group, weighting.slots[slot])
+        # After the weights of the updates comes that of the strategy's own state.
         for slot, running in sums.items():
-            running.add(state[slot], float(weighting.slots[slot][-1]))
+            state_weight = float(weighting.slots[slot][-1])
+            running.add(state[slot], state_weight)
             np.copyto(state[slot], running.result())
         center = self._server.strategy.center
-        if center is not None and spec.kind == "parameter" and weights[-1]:
-            total.add(state[center], float(weights[-1]))
+        if center is not None and is_parameter:
+            center_weight = float(weights[-1])
+            if center_weight:
+                total.add(state[center], center_weight)
         return total.result()
 
     def _start_slot_sums(self, spec: TensorSpec, count: int, buffers: BufferPool) -> dict[str, Sum]:

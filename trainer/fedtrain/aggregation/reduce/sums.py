@@ -140,10 +140,12 @@ class Float32Sum(Sum):
     def _accumulate(self, where: slice, value: Array, weight: Any) -> None:
         """Compute `partial += weight * value`. The first update of a group overwrites `partial`."""
         partial = self._partial[where]
-        if self._added % GROUP == 0:
+        is_first_of_group = self._added % GROUP == 0
+        if is_first_of_group:
             np.multiply(value, weight, out=partial)
         else:
-            product = np.multiply(value, weight, out=self._scratch[: value.size])
+            product = self._scratch[: value.size]
+            np.multiply(value, weight, out=product)
             np.add(partial, product, out=partial)
 
     def _flush_partial(self) -> None:
