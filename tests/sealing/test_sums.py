@@ -7,8 +7,8 @@ import pytest
 
 from benchmarks.harness.sealed_federation import BOUND, UID, updates
 from fedtrain.aggregation.validate.verdicts import VerdictsError
-from fedtrain.contract import RECEIPT_FILE, UPDATE_FILE, Receipt
-from fedtrain.errors import ContractError
+from fedtrain.contract import MODEL_FILE, RECEIPT_FILE, UPDATE_FILE, Receipt
+from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files.tensorfile import TensorFile
 from fedtrain.identity.credentials import ParticipantIdentity
 from fedtrain.sealing import fixed_point
@@ -183,3 +183,16 @@ def test_an_update_with_unreadable_seeds_is_named_before_the_set_is_remembered(f
         one.open(NAMES[0], NAMES[1:3])
     assert refused.value.result == {"unsigned": NAMES[:4]}
     assert not list((one.folder / "scratch").rglob("*-1"))
+
+
+def test_an_opened_sum_is_not_added_to_a_corrupt_global_model(federation):
+    shapes = {"a": (5,)}
+    one = federation(NAMES[:3], shapes)
+    for name, update in updates(NAMES[:3], shapes).items():
+        one.train(name, update)
+    one.gather(NAMES[:3])
+    model = one.root / one.model.path / MODEL_FILE
+    model.write_bytes(model.read_bytes()[:-4] + np.float32(1).tobytes())
+    with pytest.raises(TryAgain) as refused:
+        one.open_and_publish()
+    assert refused.value.reason == "BaseCorrupt"

@@ -202,6 +202,11 @@ def test_how_a_script_ends_decides_the_exit_code(
     assert sentence in ended.message.message
 
 
+def test_the_log_has_the_traceback_of_a_crashed_script(begun: Exchange) -> None:
+    ended = begun.run(raising("1 / 0"), begun.train(attempt=next(ATTEMPTS)))
+    assert 'train.py", line 5, in <module>' in ended.log
+
+
 def test_a_script_that_never_enters_rounds_is_told_so_in_the_init_role(exchange: Any) -> None:
     ended = exchange.run("print('no rounds here')", exchange.init())
     assert (ended.code, ended.message.reason) == (64, "NoSubmit")
