@@ -18,6 +18,7 @@ from fedtrain.errors import ContractError
 from fedtrain.files import model_config
 from fedtrain.files.manifest import Manifest
 from tests.support.aggregation.federation import read_tensors
+from tests.support.models.fabric import FabricLayout, check_round_trip
 from tests.support.models.language_model import TOKENS, a_language_model, moved
 from tests.support.rounds import simulator
 
@@ -208,3 +209,12 @@ def test_a_whole_model_does_not_announce_prediction_layers_that_it_lacks(a_train
     export.export(folder, tmp_path / "out")
     exported = json.loads((tmp_path / "out/config.json").read_text())
     assert exported["text_config"] == {"mtp_num_hidden_layers": 0}
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [FabricLayout, lambda layers: torch.nn.Sequential(layers[0], FabricLayout(layers[1]))],
+    ids=["whole", "part"],
+)
+def test_a_fabric_model_is_exported_with_plain_names_and_trains_again(wrap, tmp_path, monkeypatch):
+    check_round_trip(wrap, tmp_path, monkeypatch)

@@ -125,6 +125,9 @@ IS_PREPARED = PrivateName[bool]("accelerate", "_is_accelerate_prepared")
 PREPARED_LOADERS = PrivateName[list[Any]]("accelerate", "_dataloaders")
 PREPARED_MODELS = PrivateName[list[Any]]("accelerate", "_models")
 
+# Lightning Fabric holds a model under both names. fedtrain only meets them in names of tensors.
+FABRIC_MODULES = ("_forward_module", "_original_module")
+
 
 def require_version(library: str, version: str, fault: str) -> None:
     """Refuse work that the imported `library` gets wrong before `version`.

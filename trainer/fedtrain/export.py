@@ -37,6 +37,7 @@ from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, digest_model, open_model
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
+from fedtrain.models.name_prefixes import strip_fabric
 from fedtrain.verify import check_digest
 
 ADAPTER_FILE = "adapter_model.safetensors"
@@ -87,11 +88,13 @@ def export(
             frozen_head.export(model, texts, out, base, manifest.base_model)
             model_history.write_history(out, model_history.read_own_history(folder)[1], None)
             return out
-        names = {name: name for name in model.tensors}
+        names = {strip_fabric(name): name for name in model.tensors}
         if is_adapter:
             files = {ADAPTER_FILE: names | _read_aliases(folder, names)}
         elif sbert_layout.has_subfolders(texts):
             files, texts = sbert_layout.unpack(texts, names)
+            for file, sources in files.items():
+                files[file] = {name: names[source] for name, source in sources.items()}
         elif older_readers.needs_own_head(model_config.parse_object(texts.get("config.json", ""))):
             files = {MODEL_FILE: names | _repeat_tied_head(folder, names)}
         else:
@@ -108,23 +111,27 @@ def export(
     if base is not None and not is_adapter:
         companion_files.copy_companions(Path(base), out)
     first = min(files, key=len)
-    is_unchanged = not narrow and files[first] == names
+    is_unchanged = not narrow and files[first] == {name: name for name in model.tensors}
     _, history = model_history.read_own_history(folder)
     model_history.write_history(out / first, history, wanted if is_unchanged else None)
     return out / first
 
 
-def _read_aliases(folder: Path, stored: Container[str]) -> dict[str, str]:
+def _read_aliases(folder: Path, exported: Container[str]) -> dict[str, str]:
     """The stored name for each other name of a tied tensor. PEFT looks up all of them."""
     schema = Schema.from_json(read_text(folder / SCHEMA_FILE))
-    tied = (spec for spec in schema.tensors if spec.name in stored)
-    return {alias: spec.name for spec in tied for alias in spec.aliases if alias not in stored}
+    aliases = {}
+    for spec in schema.tensors:
+        for alias in map(strip_fabric, spec.aliases):
+            if strip_fabric(spec.name) in exported and alias not in exported:
+                aliases[alias] = spec.name
+    return aliases
 
 
-def _repeat_tied_head(folder: Path, stored: Container[str]) -> dict[str, str]:
+def _repeat_tied_head(folder: Path, exported: Container[str]) -> dict[str, str]:
     """The aliases of a T5 whose output layer is tied, although its exported config denies that."""
-    aliases = _read_aliases(folder, stored)
-    return aliases if "lm_head.weight" in {*aliases, *aliases.values()} else {}
+    aliases = _read_aliases(folder, exported)
+    return aliases if "lm_head.weight" in {*aliases, *map(strip_fabric, aliases.values())} else {}
 
 
 def _write_tensors(model: ModelFiles, sources: Mapping[str, str], path: Path, narrow: bool) -> None:

@@ -2,14 +2,15 @@
 
 DDP saves `module.fc.weight`, torch.compile `_orig_mod.fc.weight`, Lightning `model.fc.weight`. The
 federation keeps the names of its global model, and `match_names` renames the script's tensors to
-match.
+match. The names that Lightning Fabric adds stay in the exchange, but an export lacks them.
 """
 
 import itertools
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from fedtrain import compat
 from fedtrain.files.layout import Array, Tiles
 from fedtrain.files.schema import Schema
 from fedtrain.models.weights import Weights, WrappedWeights
@@ -18,16 +19,26 @@ from fedtrain.optim.proximal import Proximal
 
 
 def match_names(schema: Schema, weights: Weights) -> Weights:
-    """Rename the model's tensors to the schema's names if only a common prefix differs."""
-    own = weights.names()
+    """Rename the model's tensors to the schema's names if only wrappers or a prefix differ."""
     wanted = {name for spec in schema.tensors for name in (spec.name, *spec.aliases)}
-    if wanted <= own.keys():
+    if wanted <= weights.names().keys():
         return weights
-    old, new = _common_prefix(own), _common_prefix(wanted)
+    if _has_fabric_names(weights.names()) and not _has_fabric_names(wanted):
+        return match_names(schema, RenamedWeights(weights, strip_fabric))
+    old, new = _common_prefix(weights.names()), _common_prefix(wanted)
     if not (old.endswith(new) or new.endswith(old)):
         return weights
-    renamed = RenamedWeights(weights, old, new)
+    renamed = RenamedWeights(weights, lambda name: new + name.removeprefix(old))
     return renamed if wanted <= renamed.names().keys() else weights
+
+
+def strip_fabric(name: str) -> str:
+    """A tensor's name as in `state_dict()`, without the parts that Lightning Fabric adds."""
+    return ".".join(part for part in name.split(".") if part not in compat.FABRIC_MODULES)
+
+
+def _has_fabric_names(names: Iterable[str]) -> bool:
+    return any(strip_fabric(name) != name for name in names)
 
 
 def _common_prefix(names: Iterable[str]) -> str:
@@ -38,16 +49,20 @@ def _common_prefix(names: Iterable[str]) -> str:
 
 
 class RenamedWeights(WrappedWeights):
-    """A model whose tensor names begin with `new` instead of `old`."""
+    """A model whose tensors have other names. `rename` may merge the names of a tied tensor."""
 
-    def __init__(self, inner: Weights, old: str, new: str) -> None:
+    def __init__(self, inner: Weights, rename: Callable[[str], str]) -> None:
         super().__init__(inner)
-        self._old, self._new = old, new
-        rename = self._global_name
-        self.schema = Schema.from_specs(
-            replace(spec, name=rename(spec.name), aliases=tuple(map(rename, spec.aliases)))
-            for spec in inner.schema.tensors
-        )
+        self._global_name = rename
+        self._local_names: dict[str, str] = {}
+        specs = []
+        for spec in inner.schema.tensors:
+            local_names = (spec.name, *spec.aliases)
+            for local in local_names:
+                self._local_names.setdefault(rename(local), local)
+            name, *aliases = dict.fromkeys(map(rename, local_names))
+            specs.append(replace(spec, name=name, aliases=tuple(aliases)))
+        self.schema = Schema.from_specs(specs)
 
     def tensors(self) -> Mapping[str, Any]:
         return {self._global_name(name): tensor for name, tensor in super().tensors().items()}
@@ -57,31 +72,25 @@ class RenamedWeights(WrappedWeights):
         return {rename(name): rename(owner) for name, owner in super().names().items()}
 
     def fill(self, name: str, tiles: Tiles) -> None:
-        super().fill(self._local_name(name), tiles)
+        super().fill(self._local_names[name], tiles)
 
     def values(self, name: str) -> Iterator[tuple[int, Array]]:
-        return super().values(self._local_name(name))
+        return super().values(self._local_names[name])
 
     def deltas(self, name: str, base: Tiles, unit: int = 1) -> Iterator[tuple[int, Array]]:
-        return super().deltas(self._local_name(name), base, unit)
+        return super().deltas(self._local_names[name], base, unit)
 
     def raw_values(self, name: str) -> tuple[str, Iterator[tuple[int, Array]]]:
-        return super().raw_values(self._local_name(name))
+        return super().raw_values(self._local_names[name])
 
     def proximal(
         self, mu: float, names: Collection[str] | None = None, around: Weights | None = None
     ) -> Proximal:
-        ours = None if names is None else {self._local_name(name) for name in names}
+        ours = None if names is None else {self._local_names[name] for name in names}
         return super().proximal(mu, ours, around)
 
     def correction(
         self, strategy: str, proximal: Any, drift: Iterable[tuple[str, Tiles]]
     ) -> Correction:
-        ours = ((self._local_name(name), tiles) for name, tiles in drift)
+        ours = ((self._local_names[name], tiles) for name, tiles in drift)
         return super().correction(strategy, proximal, ours)
-
-    def _global_name(self, name: str) -> str:
-        return self._new + name.removeprefix(self._old)
-
-    def _local_name(self, name: str) -> str:
-        return self._old + name.removeprefix(self._new)
