@@ -1,6 +1,7 @@
 """Whatever `before_round` changes in a Trainer's arguments is applied or refused."""
 
 import copy
+from functools import partial
 
 import numpy as np
 import pytest
@@ -220,3 +221,20 @@ def test_a_trainer_reports_each_step_of_a_round_with_its_loss(
     assert steps[-1].unit == "Records"
     receipt = federation.exchange.receipt(federation.exchange.train(round=2))
     assert steps[-1].loss == pytest.approx(receipt.metrics["loss"], rel=1e-3)
+
+
+@pytest.mark.parametrize("run", [hf.train_each_round, partial(hf.train_across_rounds, every=3)])
+def test_code_after_the_rounds_gets_a_result_and_a_note(run, federation, tmp_path, capfd):
+    federation.begin(Model())
+    federation.perform(federation.exchange.train())
+    args = transformers.TrainingArguments(
+        str(tmp_path), max_steps=3, save_strategy="no", use_cpu=True
+    )
+    trainer = transformers.Trainer(model=Model(), args=args, train_dataset=DATA)
+    capfd.readouterr()
+    trained = run(trainer)
+    assert trained.global_step == 3
+    assert trained.metrics["train_loss"] > 0
+    assert capfd.readouterr().err.count(loop.AFTER_LOOP) == 1
+    skipped = run(trainer)  # the task has its receipt now
+    assert (skipped.global_step, skipped.metrics) == (0, {})

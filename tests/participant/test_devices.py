@@ -92,7 +92,7 @@ def test_a_script_without_torch_runs_and_does_not_get_it_imported(
 ) -> None:
     ended = exchange.run(numpy_script, exchange.init(), env={GPUS_ENV: MORE_THAN_ANY_MACHINE_HAS})
     assert ended.code == 0
-    mark, line = ended.log.splitlines()
+    mark, line, _ = ended.log.splitlines()
     assert mark == "fedtrain: === init, round 0, attempt 1 ==="
     assert line.startswith("fedtrain: the model has float32 and int64 weights, on the CPU (")
 

@@ -1,6 +1,7 @@
 """Drives a `Trainer` through the rounds of a federation; see `fedtrain.hf`."""
 
 import contextlib
+import math
 from collections.abc import Callable, Iterator, Mapping
 from types import EllipsisType
 from typing import Any
@@ -13,7 +14,7 @@ from transformers import (
     TrainerState,
     set_seed,
 )
-from transformers.trainer_utils import align_special_tokens, has_length
+from transformers.trainer_utils import TrainOutput, align_special_tokens, has_length
 
 from fedtrain import compat
 from fedtrain.checkpoint import round_state
@@ -47,7 +48,7 @@ def train_each_round(
     evaluate: Evaluate | None = None,
     before_round: BeforeRound | None = None,
     patients: Patients | EllipsisType = ...,
-) -> None:
+) -> TrainOutput:
     """Call `trainer.train()` once in each round, and submit the result.
 
     The learning rate schedule, the data order and the step count restart in each round. The
@@ -65,12 +66,18 @@ def train_each_round(
             otherwise. The column of `train_dataset` with each record's patient, a function from the
             dataset to these ids, or None if no patient has two records.
 
+    Returns:
+        The result of this process's last `train()`. If it made no such call, as with a privacy
+        budget, the result has no steps or metrics, and its loss is NaN. The trainer does not hold
+        the final model afterwards; get that with `fedtrain export`.
+
     Raises:
         ContractError: fedtrain does not support the trainer's settings.
     """
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=None)
-        return
+        return _build_empty_output()
+    result = _build_empty_output()
     scheduler, arguments = trainer.lr_scheduler, RoundArguments(trainer, before_round)
     for rnd in _trainer_rounds(trainer, evaluate):
         _unwrap_model(trainer)
@@ -85,6 +92,7 @@ def train_each_round(
         _warn_of_partial_epoch(trainer, steps)
         samples = _count_samples(trainer, rnd, steps, tokens)
         rnd.submit(samples=samples, steps=steps, metrics={"loss": result.training_loss})
+    return result
 
 
 def train_across_rounds(
@@ -94,12 +102,12 @@ def train_across_rounds(
     evaluate: Evaluate | None = None,
     before_round: BeforeRound | None = None,
     patients: Patients | EllipsisType = ...,
-) -> None:
+) -> TrainOutput:
     """Call `trainer.train()` once, and exchange the model after every `every` optimizer steps.
 
     One learning rate schedule of `max_steps` steps spans all rounds, so round n starts after step
     (n - 1) * every. The trainer's log counts rounds as epochs, and a callback that stops training
-    ends only the current round. The other arguments and the weight are as in `train_each_round`.
+    ends only the current round. Everything else is as in `train_each_round`.
 
     Args:
         every: The number of optimizer steps in a round.
@@ -114,21 +122,25 @@ def train_across_rounds(
         raise ContractError("ScheduleTooShort", _TOO_SHORT.format(trainer.args.max_steps, every))
     if (task := find_private_task()) is not None:
         _train_privately(trainer, task, patients, evaluate, before_round, every=every)
-        return
+        return _build_empty_output()
     arguments = RoundArguments(trainer, before_round, is_continuous=True)
     iterator = _trainer_rounds(trainer, evaluate)
     first = next(iterator, None)
     if first is None:  # this process has no round to train
-        return
+        return _build_empty_output()
     _unwrap_model(trainer)
     exchange = _ExchangeCallback(trainer, first, iterator, every, arguments)
     get_loader = trainer.get_train_dataloader
     trainer.get_train_dataloader = lambda: _RepeatingLoader(trainer, get_loader)  # type: ignore
     try:
         with exchange.attach():
-            trainer.train()
+            return trainer.train()
     finally:
         trainer.get_train_dataloader = get_loader  # type: ignore[method-assign]
+
+
+def _build_empty_output() -> TrainOutput:
+    return TrainOutput(global_step=0, training_loss=math.nan, metrics={})
 
 
 def _train_privately(

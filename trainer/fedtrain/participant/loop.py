@@ -22,7 +22,7 @@ from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.models.factory import create_weights, zero_proximal
-from fedtrain.participant import devices, gpu_check, seeds
+from fedtrain.participant import devices, gpu_check, recipe_reading, seeds
 from fedtrain.participant.checkpointing import Checkpointer
 from fedtrain.participant.ditto import PersonalModel
 from fedtrain.participant.exchange_store import Store
@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     from fedtrain.participant.frozen_base import FrozenBase
     from fedtrain.participant.reset import InitialState
 
+AFTER_LOOP = "code after the loop does not have the final model; get that with `fedtrain export`"
+
 
 def rounds(
     model: Any,
@@ -65,6 +67,9 @@ def rounds(
 
     The same script serves every role: when its task is to publish the initial model or to evaluate,
     the body of the loop does not run. Outside a federation, it trains one round locally.
+
+    Code after the loop runs in every process, and has whatever weights its last task has left.
+    Get the final model with `fedtrain export` instead.
 
     Args:
         model: A torch module (plain, wrapped in DDP or `torch.compile`, or sharded with
@@ -137,6 +142,9 @@ def rounds(
                 yield from session.run(evaluate)
         else:
             yield from session.run(evaluate)
+    is_recipe = recipe_reading.lowest.get() is not None
+    if not is_recipe:
+        ranks.log(AFTER_LOOP)
 
 
 def _join_ranks(model: Any) -> SyncedRanks:
