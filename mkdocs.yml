@@ -79,6 +79,7 @@ nav:
     - Classify text or find entities: how-to/classify.md
   - With your own code:
     - Write a script: how-to/script.md
+    - Port DDP, Accelerate or Lightning: how-to/ports.md
     - Use Transformers or TRL: how-to/trainer.md
     - Train LoRA adapters: how-to/adapters.md
     - Migrate from Flower or FLARE: how-to/migrate.md
