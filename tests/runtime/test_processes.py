@@ -4,6 +4,7 @@ environment variables and folders.
 
 import dataclasses
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -39,6 +40,26 @@ def test_the_shards_of_an_aggregation_are_processes_that_know_their_index(tmp_pa
     }
     assert len({c.log for c in commands}) == 3
     assert len({c.environment["FEDTRAIN_TERMINATION_LOG"] for c in commands}) == 3
+
+
+@pytest.mark.parametrize("module", ["fedtrain.recipes.sft", "train"])
+def test_only_the_users_own_command_imports_from_their_folder(tmp_path: Path, module: str) -> None:
+    (tmp_path / "colorsys.py").write_text("print('own')")
+    workload = of_each_role()[Role.TRAIN]
+    trainer = workload.trainer.replace(command=["torchrun", "-m", module])
+    workload = dataclasses.replace(workload, trainer=trainer)
+    (command,) = a_machine(tmp_path).build_commands(workload, "uid")
+    words = [sys.executable, "-m", "colorsys"]
+    said = subprocess.check_output(words, cwd=command.folder, env=command.environment, timeout=60)
+    assert bool(said) == (module == "train")
+
+
+def test_none_of_our_programs_imports_from_the_current_folder() -> None:
+    unsafe = re.compile(r'sys\.executable,\s+"-[mc]"')
+    root = Path(__file__).parents[2]
+    sources = [*root.glob("operator/**/*.py"), *root.glob("trainer/**/*.py")]
+    assert sources
+    assert [path for path in sources if unsafe.search(path.read_text())] == []
 
 
 def test_the_index_of_our_own_pod_is_not_passed_on(tmp_path: Path, monkeypatch) -> None:

@@ -28,7 +28,15 @@ class TrackerProcess:
         self._process: subprocess.Popen[bytes] | None = None
         if training.spec.tracking is None or training.status.terminal:
             return
-        command = [sys.executable, "-m", "fedoperator.cli", "track", str(folder.root), "--follow"]
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "fedoperator.cli",
+            "track",
+            str(folder.root),
+            "--follow",
+        ]
         try:
             self._process = processes.start(
                 processes.Command(

@@ -147,7 +147,7 @@ class _WorkerProcess:
         self._output = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115
         self.stopped = False
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "fedoperator.notebook.worker"],
+            [sys.executable, "-P", "-m", "fedoperator.notebook.worker"],
             stdin=subprocess.PIPE,
             stdout=self._output,
             stderr=self._output,

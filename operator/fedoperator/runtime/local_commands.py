@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from fedoperator.api.recipe_command import is_recipe
 from fedoperator.api.trainer import EnvVar, TrainerFields, count_accelerators
 from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import jobs
@@ -93,6 +94,9 @@ class Machine:
                 command[0] = sys.executable
             arguments = [sys.executable, "-P", "-m", *jobs.entrypoint(workload), *command]
             environment = inherited_env() | _literal_env(trainer) | _rendezvous_env()
+            if is_recipe(trainer):
+                # Like -P, which torchrun lacks: a user's tokenize.py must not replace Python's.
+                environment["PYTHONSAFEPATH"] = "1"
         environment |= jobs.environment(workload, root) | {"HOME": os.path.expanduser("~")}
         if workload.resident:
             environment[contract.CARRIER_ENV] = uid

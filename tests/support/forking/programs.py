@@ -76,7 +76,7 @@ _READ_AT_IMPORT = {
     "recipes": _READ_BY_ALL,
 }
 """Prefixes of the variables that a fork would set too late, so each set of values has a server."""
-_APPLIED_BY_SERVER = ("PYTHONPATH", "PYTHONUNBUFFERED")
+_APPLIED_BY_SERVER = ("PYTHONPATH", "PYTHONSAFEPATH", "PYTHONUNBUFFERED")
 OPTIONS = ("-P", "-u")
 
 

@@ -174,7 +174,7 @@ def _run(words: list[str]) -> None:
     _open_streams(is_buffered="-u" not in options and not os.environ.get("PYTHONUNBUFFERED"))
     is_module = program[0] == "-m"
     sys.path[:0] = os.environ["PYTHONPATH"].split(os.pathsep)
-    if "-P" not in options:
+    if "-P" not in options and not os.environ.get("PYTHONSAFEPATH"):
         sys.path.insert(0, os.getcwd() if is_module else str(Path(program[0]).resolve().parent))
     if is_module:
         for name in (program[1], f"{program[1]}.__main__"):
