@@ -108,11 +108,13 @@ def test_no_text_reaches_the_labels_or_pushes_the_facts_away(consents, monkeypat
     hostile = an_offer(
         {"parameters": {fake[:200]: 1}},
         image=f"x\r  Data  y @sha256:{'4' * 64}",
-        args=[fake, "x" * 4096],
+        args=[fake, "x" * 4096, "中" * 200],
         env=[{"name": "A", "value": fake}],
     )
     lines = question(consents, hostile)
     rows = [line for line in lines if line.startswith("  ")]
+    assert any("中" * 10 in line for line in rows)
+    rows = [line.replace("中", "xx") for line in rows]  # it is two columns wide
     assert all(len(line) <= columns and line.isascii() and line.isprintable() for line in rows)
     labels = [[one[:14] for one in text if re.match(r"  \S", one)] for text in (plain, lines)]
     assert labels[0] == labels[1]

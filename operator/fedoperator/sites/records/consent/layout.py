@@ -16,7 +16,15 @@ _INDENT = 14
 _MAX_WIDTH = 100
 _MIN_WIDTH = 30
 _PLAIN = re.compile(r"[A-Za-z0-9_@%+=:./*-]+")
-_UNUSUAL = re.compile("[^ -~\u00c0-\u017f]")  # Latin letters are one column wide, and recognizable
+_LATIN = " -~\u00c0-\u017f"
+_CJK = (
+    "\u3041-\u3096\u30a1-\u30fc\u4e00-\u9fff\uac00-\ud7a3"
+    "\u3001\u3002\uff01\uff08\uff09\uff0c\uff1a\uff1b\uff1f"
+)
+"""Chinese, Japanese and Korean, with punctuation. None is blank or a quote, and each is two columns
+wide. Other scripts stay escaped, because they may imitate Latin letters or reorder a line."""
+_UNUSUAL = re.compile(f"[^{_LATIN}{_CJK}]")
+_WIDE = re.compile(f"[{_CJK}]")
 _WORD = re.compile(r'(?:"(?:\\.|[^"\\])*"|\S)+')
 
 
@@ -47,8 +55,7 @@ def format_diff(diff: Iterable[str]) -> list[str]:
     repeats its sign, so that added code cannot pass for removed code."""
     width, lines = _find_width() - 5, []
     for line in diff:
-        text = _escape(line[1:])
-        parts = [text[at : at + width] for at in range(0, len(text), width)] or [""]
+        parts = _cut(_escape(line[1:]), width)
         marked = [*(f"{part}\\" for part in parts[:-1]), parts[-1]]
         lines += [f"{'':{_INDENT}}| {line[0]}{part}" for part in marked]
     return lines
@@ -63,19 +70,36 @@ def _escape(text: str) -> str:
     return _UNUSUAL.sub(lambda found: json.dumps(found[0])[1:-1].replace("\x7f", r"\u007f"), text)
 
 
+def _measure(text: str) -> int:
+    """The columns of an escaped text."""
+    return len(text) + len(_WIDE.findall(text))
+
+
+def _cut(text: str, width: int) -> list[str]:
+    parts = [""]
+    filled = 0
+    for character in text:
+        columns = _measure(character)
+        if filled + columns > width:
+            parts.append("")
+            filled = 0
+        parts[-1] += character
+        filled += columns
+    return parts
+
+
 def _wrap(text: str, width: int) -> Iterator[str]:
     """Break a text between words, but not within quotes. A word that fits no line is cut, and its
     lines end in a backslash."""
     line = ""
     for word in _WORD.findall(text):
-        if line and len(line) + 1 + len(word) <= width:
+        if line and _measure(f"{line} {word}") <= width:
             line += f" {word}"
             continue
         if line:
             yield line
-        start = 0
-        while len(word) - start > width:
-            yield word[start : start + width - 1] + "\\"
-            start += width - 1
-        line = word[start:]
+        line = word
+        if _measure(word) > width:
+            *parts, line = _cut(word, width - 1)
+            yield from (f"{part}\\" for part in parts)
     yield line
