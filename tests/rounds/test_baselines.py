@@ -136,6 +136,7 @@ def test_a_failure_is_named_and_left_out_of_every_mean():
     assert table.notes == [
         "north has no result for alone: ScriptKilled: it went wrong",
         "The means leave out participants with a gap in their row.",
+        "Means are weighted by test samples, as spec.weight says.",
     ]
 
 

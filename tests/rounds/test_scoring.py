@@ -98,6 +98,14 @@ def test_a_failed_evaluator_is_left_out_and_the_baselines_compare_the_same_parti
     assert total_row(cluster) == ("(mean over participants)", "0.5", "0.5", "0.5")
 
 
+@pytest.mark.parametrize("by", ["Samples", "Uniform"])
+def test_the_table_says_if_its_means_are_weighted(by: str) -> None:
+    cluster = counting(rounds=1, evaluation=BASELINES, weight={"by": by})
+    until(cluster, Role.EVALUATE, 1).fail(cluster.task("south", Role.EVALUATE), Failure.DATA)
+    table = baselines_table.tabulate(cluster.run_to_end().training)
+    assert any("weighted" in note for note in table.notes) == (by == "Samples")
+
+
 def test_the_initial_total_is_not_compared_once_one_of_its_participants_is_removed() -> None:
     cluster = counting(rounds=5, evaluation=BASELINES).in_round(4)
     cluster.edit_spec(participants=[{"name": "north"}, {"name": "east"}])
