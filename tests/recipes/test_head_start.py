@@ -157,14 +157,15 @@ def test_a_round_that_does_not_follow_starts_as_in_a_new_process(
 
 
 @pytest.mark.promise
-@pytest.mark.parametrize("erased", [0, 1])
-def test_neither_the_steps_nor_the_records_outlive_a_changed_file(site, erased):
+@pytest.mark.parametrize(("erased", "added"), [(0, 0), (1, 0), (0, 1)])
+def test_neither_the_steps_nor_the_records_outlive_a_changed_file(site, erased, added):
     first, second = two_rounds(site)
     file, take = site.data / "train.jsonl", OrdinaryLoop._take_head_start
 
     def take_and_rewrite(*given):
         take(*given)
-        file.write_text("".join(file.read_text().splitlines(keepends=True)[erased:]))
+        lines = file.read_text().splitlines(keepends=True)
+        file.write_text("".join(lines[erased:]) + f"\n{lines[0]}" * added)
 
     site.patch.setattr(OrdinaryLoop, "_take_head_start", take_and_rewrite)
     with pytest.raises(TryAgain) if erased else contextlib.nullcontext():

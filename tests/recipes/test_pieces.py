@@ -112,13 +112,17 @@ def test_only_a_changed_file_is_read_again_and_its_old_tokens_go(tmp_path, small
     assert len({piece.parent for piece in before - list_pieces(tmp_path)}) == 1
 
 
-def test_pieces_of_two_versions_of_a_file_are_never_joined(tmp_path, small_pieces, monkeypatch):
+@pytest.mark.parametrize("grows", [False, True])
+def test_pieces_of_two_versions_of_a_file_are_never_joined(
+    tmp_path, small_pieces, monkeypatch, grows
+):
     (file := tmp_path / "a.jsonl").write_text(write_lines(100))
     write = TokenizePass.write
 
     def replace_in_the_third_piece(self, piece, *given):
         if piece.stem == "2":
-            (tmp_path / "new").write_text(write_lines(90, seed=1))
+            kept = file.read_text() if grows else ""
+            (tmp_path / "new").write_text(kept + write_lines(90, seed=1))
             (tmp_path / "new").replace(file)
         return write(self, piece, *given)
 

@@ -1,11 +1,12 @@
-"""An owner takes back the wrong folder in a whole training, whose model must not learn from it."""
+"""In a whole training, an owner takes back the wrong folder, or the files change under a recipe."""
 
 import contextlib
 import itertools
 import json
 import os
 import subprocess
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -16,11 +17,15 @@ from benchmarks.harness.coordinator import until
 from devcluster.ports import free_ports
 from fedoperator.protocol import keys
 from fedoperator.runtime import processes
+from fedoperator.sites.records.ledger.location import Location
+from fedtrain.contract import TRAINED_FILES_NOTE
 from fedtrain.identity.credentials import ParticipantIdentity, write_identity
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
+from fedtrain.privacy import ledger
 from tests.support.recipes.sft import a_model, a_tokenizer
 from tests.support.recipes.sites import read_logs
+from tests.support.releases import unpack_release
 from tests.support.sealing_commands import ABOUT, command
 from tests.support.sites import marked_work
 from tests.support.sites.history_player import run_command
@@ -47,6 +52,7 @@ class Study:
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
         self.folder, self._stack = folder, stack
         self.journal = Journal(folder / "notes")
+        self.paths: dict[str, str] = {}  # the code of another version, by a program's folder
         (self.port,) = free_ports(1)
 
     def begin(self, *names: str, **spec) -> None:
@@ -103,11 +109,12 @@ class Study:
         self._coordinator = self._start("out", "run", "study.yaml", listen)
 
     def _start(self, out: str, *words: str) -> subprocess.Popen[bytes]:
+        version = {"PYTHONPATH": self.paths[out]} if out in self.paths else {}
         with (self.folder / f"{out}.log").open("a") as log:
             process = subprocess.Popen(
                 command(*words, f"--out={out}"),
                 cwd=self.folder,
-                env=os.environ | {"NOTES": str(self.journal.folder)},
+                env=os.environ | version | {"NOTES": str(self.journal.folder)},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -224,3 +231,82 @@ def test_a_secure_sum_has_no_withdrawn_step_and_no_mask_is_used_twice(study, tmp
     assert len(masked) == 3
     for one, other in itertools.combinations(masked, 2):
         assert (one == other).mean() < 0.1
+
+
+ROW = json.dumps({"prompt": "w10", "completion": "w20"}) + "\n"
+
+
+def begin_private_study(study: Study, *names: str, **spec) -> None:
+    a_model().save_pretrained(study.folder / "base")
+    a_tokenizer().save_pretrained(study.folder / "base")
+    data = {"files": ["all.jsonl"], "oneRecordPerPatient": True, "holdOut": 0.1}
+    study.begin(
+        *names,
+        recipe={"name": "SFT", "data": data, "steps": 5, "batchSize": 8, "maxLength": 12},
+        model={"base": {"claimName": "base"}},
+        adapters={"rank": 4},
+        privacy={"budget": {"epsilon": 3, "delta": 1e-5}},
+        **spec,
+    )
+    for name in names:
+        study.join(name)
+        give_records(study, name, f"data-{name}")
+
+
+def give_records(study: Study, name: str, folder: str) -> None:
+    (data := study.folder / folder).mkdir()
+    rows = (ROW.replace("w10", f"w{3 + n % 29} w{3 + n // 29}") for n in range(800))
+    (data / "all.jsonl").write_text("".join(rows))
+    study.answer(
+        name, f"--data={data}", f"--base={study.folder / 'base'}", "--one-record-per-person"
+    )
+
+
+@contextlib.contextmanager
+def keep_editing(study: Study, edit: Callable[[str], str]) -> Iterator[None]:
+    """Edit north's file whenever a round has read it and is being trained."""
+    file, done = study.folder / "data-north/all.jsonl", threading.Event()
+
+    def run() -> None:
+        seen = set()
+        while not done.wait(0.02):
+            with contextlib.suppress(FileNotFoundError):  # a task has just ended
+                notes = study.folder.glob(f"north/ledger-copies/*/*/*/{TRAINED_FILES_NOTE}")
+                if new := {note.stat().st_mtime_ns for note in notes} - seen:
+                    seen |= new
+                    file.with_name(".new").write_text(edit(file.read_text()))
+                    file.with_name(".new").replace(file)
+
+    (thread := threading.Thread(target=run)).start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join(PATIENCE)
+
+
+def read_ledger(study: Study, name: str) -> ledger.Ledger:
+    return ledger.read(Location(study.folder / name, part=name).folder)
+
+
+def test_a_growing_file_costs_as_much_privacy_as_a_fixed_one(study, tmp_path):
+    with keep_editing(study, lambda text: text + ROW):
+        begin_private_study(study, "north", "south", rounds=2, evaluation={})
+        study.finish()
+    assert (tmp_path / "data-north/all.jsonl").read_text().count(ROW) >= 2
+    assert "starts over" not in (tmp_path / "north.log").read_text()
+    growing, fixed = read_ledger(study, "north"), read_ledger(study, "south")
+    assert [one.key for one in growing.updates] == [one.key for one in fixed.updates]
+    assert len(growing.counts) == len(fixed.counts)
+    # Each site chooses its noise for its own noisy count.
+    assert growing.totals(1e-5).sealed == pytest.approx(fixed.totals(1e-5).sealed, rel=0.02)
+
+
+def test_a_rewritten_file_costs_two_attempts_and_an_older_coordinator_says_why(study, tmp_path):
+    study.paths["out"] = unpack_release("88aa1be9", tmp_path / "old")
+    with keep_editing(study, lambda text: text.partition("\n")[2]):
+        begin_private_study(study, "north", rounds=4)
+        until(lambda: "train on a snapshot" in (tmp_path / "out.log").read_text(), PATIENCE)
+    assert len(read_ledger(study, "north").updates) == 2
+    assert "train on a snapshot" in (tmp_path / "north.log").read_text()
+    assert not list(tmp_path.glob("out/exchange/*/updates/north/1/*/update.safetensors"))

@@ -11,6 +11,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from blake3 import blake3
 from safetensors.numpy import load_file
 
 from benchmarks.harness.coordinator import PATHS, until
@@ -19,9 +20,11 @@ from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.trainer import TrainerFields
 from fedoperator.owner import answer
 from fedoperator.owner.folder_site import FolderSite
+from fedoperator.protocol.listing import OfferedTask
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import state, unsent_guard
+from fedoperator.sites.agent import state, steps, unsent_guard
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.unsent import leftovers, origins
 from fedoperator.sites.records import storage
@@ -242,6 +245,8 @@ class RecipeSite(Site):
     def __init__(self, root: Path) -> None:
         self.data = root / "data"
         create(self.data, {"a.csv", "b.csv", "test.csv"})
+        for name in ("a.csv", "test.csv"):
+            (self.data / name).write_text("name\nBob\n")
         command = ["python", "-m", "fedtrain.recipes.sft", "--files=*.csv", "--test-files=test.csv"]
         variables = [{"name": "DATA", "value": str(self.data)}]
         trainer = TrainerFields(image="none", command=command, env=variables)
@@ -252,6 +257,36 @@ class RecipeSite(Site):
         super().restart()
         self.agent.is_local = True
         self.agent.client.run_in_thread = run_now
+
+    def append(self, text: str, name: str = "a.csv") -> None:
+        with (self.data / name).open("a") as file:
+            file.write(text)
+
+    def run(self, *names: str, note: str = contract.TRAINED_FILES_NOTE, unlisted: int = 0) -> None:
+        """End a task that has read these files as they are now."""
+        given = SiteSettings()
+        assert self.agent.copies.hand_out(self.offer, given) is None
+        listed = []
+        for name in names:
+            content = (self.data / name).read_bytes()
+            digest = f"blake3:{blake3(content).hexdigest(16)}"
+            listed.append(contract.DataFile(name=name, size=len(content), digest=digest))
+        read = replace(contract.TrainedFiles.from_files(listed), count=len(names) + unlisted)
+        copy = self.folder.root / copies.copy_path(self.offer, given)
+        copy.mkdir(exist_ok=True)
+        (copy / note).write_text(read.to_json())
+        assert self.agent.copies.poll({}) == ""
+
+    def may_send(self) -> bool:
+        self.restart()
+        consent = self.consents.read(NAME)
+        problem = unsent_guard.admit(self.agent, self.offer, consent, is_upload=True)
+        assert unsent_guard.is_void(self.agent, self.offer) == (problem is not None)
+        assert unsent_guard.poll(self.agent) == ""
+        return problem is None
+
+    def switch(self, **fields: object) -> None:
+        self.offer = replace(self.offer, task=replace(self.offer.task, **fields))
 
 
 def run_now(function):
@@ -270,6 +305,113 @@ def test_a_recipes_changed_file_discards_only_the_rounds_work(tmp_path, change):
     assert list_files(site.home) == KEPT | {"optimizer/1-1/x", "state/1-1/residual.safetensors"}
     assert list_files(site.outputs) == {"opening-1/x"}
     assert site.is_admitted()
+
+
+@pytest.mark.parametrize(
+    ("read", "then", "is_sent"),
+    [
+        ("", "Ada\n", True),
+        ("Ada\n", "Ada\n", True),
+        ("Ada\n", "Ada\nEv", True),
+        ("Ada", "Ada\r\nEve", True),
+        ("Ada", "Adam\n", False),
+        ("Ada\n", "", False),
+        ("Ada\n", "Eve\nIda\n", False),
+    ],
+)
+def test_work_is_sent_only_if_the_lines_that_it_read_remain(tmp_path, read, then, is_sent):
+    site = RecipeSite(tmp_path)
+    site.append(read)
+    site.run("a.csv", "b.csv")
+    (site.data / "a.csv").write_text(f"name\nBob\n{then}")
+    assert site.may_send() == is_sent
+
+
+@pytest.mark.parametrize("name", ["c.jsonl", "c.TSV", "c.json", "c.txt", "c.csv.gz"])
+@pytest.mark.parametrize("then", ["kept", "grown", "deleted"])
+def test_a_file_that_only_the_task_has_seen_counts_too(tmp_path, name, then):
+    site = RecipeSite(tmp_path)
+    site.append("Ada\n", name)
+    site.run(name)
+    if then == "grown":
+        site.append("Eve\n", name)
+    elif then == "deleted":
+        (site.data / name).unlink()
+    expected = {"kept": True, "grown": name in ("c.jsonl", "c.TSV"), "deleted": False}
+    assert site.may_send() == expected[then]
+
+
+@pytest.mark.parametrize("has_note", [False, True])
+@pytest.mark.parametrize("starts_another", [False, True])
+def test_growth_discards_if_it_is_unknown_what_was_read(tmp_path, has_note, starts_another):
+    site = RecipeSite(tmp_path)
+    if has_note:
+        site.run("b.csv", unlisted=1)
+    assert site.may_send()
+    site.append("Ada\n")
+    if starts_another:
+        site.agent.tasks = {site.offer.id: OfferedTask(offer=site.offer)}
+        site.switch(role=contract.Role.EVALUATE)
+        assert site.is_admitted()
+        site.switch(role=contract.Role.TRAIN)
+    assert not site.may_send()
+
+
+def test_scores_belong_to_the_lines_that_were_read(tmp_path):
+    def evaluate(appended: str) -> str:
+        assert site.is_admitted()
+        site.append(appended, "test.csv")
+        site.run("test.csv", note=contract.TESTED_FILES_NOTE)
+        site.append("Eve\n")
+        assert site.may_send()
+        spec = site.consents.read(NAME).spec
+        return unsent_guard.identify_test_data(site.agent, site.offer, spec)
+
+    site = RecipeSite(tmp_path)
+    site.switch(role=contract.Role.EVALUATE)
+    assert evaluate("") != evaluate("Ada\n") == evaluate("")
+
+
+def test_files_that_a_released_agent_recorded_may_grow_from_the_next_task(tmp_path):
+    site = RecipeSite(tmp_path)
+    record = origins.locate(tmp_path, WORKER, "files")
+    record.write_text(json.dumps({"a.csv": blake3(b"name\nBob\n").hexdigest(16)}))
+    assert site.is_admitted()
+    site.run("a.csv")
+    site.append("Ada\n")
+    assert site.may_send()
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_site_stops_once_it_has_lost_a_round_twice(tmp_path, is_interrupted):
+    site = RecipeSite(tmp_path)
+    for attempt, number in enumerate((1, 2, 2), 1):
+        site.switch(round=number, attempt=attempt)
+        assert site.is_admitted()
+        site.run("a.csv")
+        (site.data / "a.csv").write_text(f"export {attempt}")
+        assert not (site.is_admitted() if is_interrupted else site.may_send())
+        unsent_guard.poll(site.agent)
+    site.restart()
+    site.switch(round=3)
+    problem = unsent_guard.admit(site.agent, site.offer, site.consents.read(NAME))
+    task = steps.TaskState(offered=OfferedTask(offer=site.offer), has_model=True, problem=problem)
+    report = steps.next_step(task).progress
+    assert (report.state, report.reason) == ("Failed", "DataKeepsChanging")
+    assert str(tmp_path) in problem.message
+    assert str(tmp_path) not in report.message
+    site.give(env={"DATA": str(site.data.rename(tmp_path / "snapshot"))})
+    unsent_guard.poll(site.agent)
+    assert site.is_admitted()
+
+
+def test_changes_that_cost_no_work_do_not_stop_a_site(tmp_path):
+    site = RecipeSite(tmp_path)
+    for number in range(3):
+        (site.data / "a.csv").write_text(f"export {number}")
+        assert not site.is_admitted()
+        unsent_guard.poll(site.agent)
+        assert site.is_admitted()
 
 
 @pytest.mark.parametrize("is_discarded", [False, True])

@@ -21,7 +21,7 @@ from fedoperator.runtime import processes
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import locks
 from fedtrain.contract import ModelRef, Role
-from tests.support.sites import marked_work, owner_page
+from tests.support.sites import marked_work, owner_page, watching_agent
 from tests.support.sites.agent import Agent, reason
 from tests.support.sites.marked_work import SIZE, Journal, Origin, UploadGate
 from tests.support.sites.owner_histories import Action, Episode, SiteState, Stage
@@ -81,6 +81,7 @@ class Player:
         """Start the agent and allow the training, but run no task."""
         script = marked_work.PRIVATE if self._is_private else marked_work.PLAIN
         (self._agent.home / "scripts/train.py").write_text(script)
+        self._agent.program = ("-P", watching_agent.__file__)
         self._start()
         self._begin_round(Stage.TRAINING)
         self._wait_for(self._file.exists)
@@ -165,6 +166,9 @@ class Player:
             case Action.WAVER:
                 self._answer("--refuse")
                 self._allow()
+            case Action.APPEND:
+                with (self.journal.make_data(self._data) / "records.csv").open("a") as file:
+                    file.write("another\n")
             case Action.STOP:
                 self._stop(signal.SIGTERM)
             case Action.KILL:
@@ -174,7 +178,7 @@ class Player:
         self._state = self._state.apply(action)
         if self._state.is_running and not self._state.is_allowed:
             self._wait_for_withdrawal()
-        if self._state.is_running and action is not Action.ALLOW:
+        if self._state.is_running and action not in (Action.ALLOW, Action.APPEND):
             self._wait_for_agent()
 
     def _answer(self, *options: str) -> None:

@@ -26,18 +26,26 @@ import fcntl, json, os, select, signal
 from pathlib import Path
 
 import fedtrain
+from blake3 import blake3
+from fedtrain import contract
 
 STEPS, MARKS, SIZE = {STEPS}, {MARKS}, {SIZE}
 notes = Path(os.environ["NOTES"])
 alive = (notes / "alive").open()
 fcntl.flock(alive, fcntl.LOCK_SH)
-data, period = (fedtrain.data_dir() / "records").read_text(), int((notes / "period").read_text())
+content = (fedtrain.data_dir() / "records.csv").read_bytes()
+data, period = content.decode().splitlines()[0], int((notes / "period").read_text())
+digest = "blake3:" + blake3(content).hexdigest(16)
+read = contract.DataFile(name="records.csv", size=len(content), digest=digest)
 signals, writer = os.pipe()
 os.set_blocking(writer, False)
 signal.set_wakeup_fd(writer)
 
 
 def take_step():
+    for name in (contract.TRAINED_FILES_NOTE, contract.TESTED_FILES_NOTE):  # as a recipe does
+        note = Path(os.environ[contract.LEDGER_ENV], name)
+        note.write_text(contract.TrainedFiles.from_files([read]).to_json())
     with (notes / "journal").open("a+") as journal:
         fcntl.flock(journal, fcntl.LOCK_EX)
         journal.seek(0)
@@ -103,7 +111,7 @@ class Journal:
         folder = self.folder / name
         if not folder.exists():
             folder.mkdir()
-            (folder / "records").write_text(name)
+            (folder / "records.csv").write_text(f"{name}\n")
         return folder
 
     def begin_period(self) -> None:

@@ -28,6 +28,7 @@ class Action(enum.StrEnum):
     STOP = "stop"
     KILL = "kill"
     RESTART = "restart"
+    APPEND = "append a record"
 
     @property
     def discards(self) -> bool:
@@ -58,6 +59,8 @@ class SiteState:
 
     def apply(self, action: Action) -> "SiteState":
         match action:
+            case Action.APPEND:
+                return self
             case Action.STOP | Action.KILL:
                 return replace(self, is_running=False)
             case Action.RESTART:
@@ -94,7 +97,15 @@ def draw_history(seed: int, stages: Iterable[Stage]) -> list[Episode]:
                 episode = _draw_episode(rng, stage)
             history.append(episode)
     rng.shuffle(history)
-    return history
+    return [_add_append(rng, episode) for episode in history]
+
+
+def _add_append(rng: random.Random, episode: Episode) -> Episode:
+    """An export may grow at any time, whatever the state of the site."""
+    actions = list(episode.actions)
+    if rng.random() < 0.7:
+        actions.insert(rng.randrange(len(actions)), Action.APPEND)
+    return replace(episode, actions=tuple(actions))
 
 
 def _draw_episode(rng: random.Random, stage: Stage) -> Episode:

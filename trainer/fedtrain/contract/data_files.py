@@ -11,6 +11,9 @@ from typing import Self
 TRAINED_FILES_NOTE = "data-files.json"
 """File in `FEDTRAIN_LEDGER` with the `TrainedFiles` of a task, from before its first step."""
 
+TESTED_FILES_NOTE = "tested-files.json"
+"""The same for all files that an evaluating process has read, including those to train on."""
+
 MAX_LISTED_FILES = 1000
 _NAME_LIMIT = 255
 _DIGEST = re.compile("[a-z0-9]{1,16}:[0-9a-f]{32,64}")

@@ -124,7 +124,7 @@ def _upload_output(agent: Agent, offer: Offer, consent: Consent) -> None:
     record, spec, folder = agent.records[offer.id], consent.spec, agent.folder
     if not agent.requests.can_start(name := f"upload {offer.id}"):
         return
-    obstacle = unsent_guard.admit(agent, offer, consent)
+    obstacle = unsent_guard.admit(agent, offer, consent, is_upload=True)
     record.unrecorded = None if obstacle is unsent_guard.COMPARING else obstacle
     if obstacle is not None:
         return

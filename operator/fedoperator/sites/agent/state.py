@@ -70,6 +70,7 @@ class TaskRecord:
         line_at: When the last line about its progress was printed, or it first had a record.
         is_long: Whether it has run long enough for such a line.
         scan: The comparison of a recipe's files for which its start or upload waits.
+        scans_upload: Whether that is the one for its upload.
         last_read: Its last record and when that was new, by whether it is the owner's.
     """
 
@@ -86,6 +87,7 @@ class TaskRecord:
     is_long: bool = False
     probe: ProbeRun | None = None
     scan: Future[Scan] | None = None
+    scans_upload: bool = False
     last_read: dict[bool, tuple[ProgressRecord, float]] = field(default_factory=dict)
 
 

@@ -5,7 +5,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED, reason_at_site
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
-from fedoperator.sites.agent.steps import Action, NextStep, TaskState
+from fedoperator.sites.agent.steps import DATA_KEEPS_CHANGING, Action, NextStep, TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.coverage import consent_name
@@ -20,7 +20,13 @@ _ACTIVITIES = {
     Role.OPEN: "is unmasking the sum of the updates",
 }
 
-_START_REASONS = (SITE_DISK_FAILED, "LedgerDamaged", "Queued", ALREADY_SENT.reason)
+_START_REASONS = (
+    SITE_DISK_FAILED,
+    "LedgerDamaged",
+    "Queued",
+    ALREADY_SENT.reason,
+    DATA_KEEPS_CHANGING,
+)
 """Reasons for which a task cannot start, and that no other line shows."""
 
 _MAX_LINES = 5

@@ -36,6 +36,7 @@ from fedtrain.contract import UNIT_UNCONFIRMED, Exit, Product, Role, is_only_ack
 CONSENT_MISSING = "ConsentMissing"
 CONSENT_WITHDRAWN = "ConsentWithdrawn"
 CONSENT_REFUSED = "ConsentRefused"
+DATA_KEEPS_CHANGING = "DataKeepsChanging"
 JOB_REFUSED = "JobRefused"
 SITE_NOT_READY = "SiteNotReady"
 UPLOADED = Progress(state="Succeeded")
@@ -69,6 +70,13 @@ _MESSAGES = {
 _CLOSED = Progress(
     state="Failed", reason=RESTORED.reason, message=RESTORED.message, exit=int(Exit.CONTRACT)
 )
+_STOPPED = Progress(
+    state="Failed",
+    reason=DATA_KEEPS_CHANGING,
+    message="the site's data files keep changing; its owner must train on a snapshot of them",
+    exit=int(Exit.DATA),
+)
+"""A failure, because an older coordinator overlooks an unknown reason of a task that has run."""
 _IMAGE_REASONS = (PREDICTABLE_NOISE, "LedgerBypassed", "NotSealed")
 """Why the agent withholds every update of an image, so that a retry would be in vain."""
 _OLD_IMAGE = "the site's fedtrain is too old for this task; upgrade the image or the package"
@@ -157,8 +165,7 @@ def next_step(state: TaskState) -> NextStep:
     if workload is None and state.blockers:
         return NextStep(Action.WAIT, _progress_while_blocked(state))
     if workload is None and state.has_model:
-        progress = None if state.problem is None else _pending_progress(state.problem)
-        return NextStep(Action.START, progress)
+        return NextStep(Action.START, _start_progress(state.problem))
     if workload is None:
         return NextStep(Action.FETCH, _download_progress(state), plan_model(task, state.stock))
     return _follow_workload(state, workload)
@@ -201,6 +208,12 @@ def _progress_without_consent(state: TaskState) -> Progress:
 
 def _progress_while_blocked(state: TaskState) -> Progress:
     return Progress(reason=SITE_NOT_READY, message=state.blockers[0].message)
+
+
+def _start_progress(problem: Problem | None) -> Progress | None:
+    if problem is None:
+        return None
+    return _STOPPED if problem.reason == DATA_KEEPS_CHANGING else _pending_progress(problem)
 
 
 def _download_progress(state: TaskState) -> Progress:

@@ -10,6 +10,8 @@ from pathlib import Path
 from fedoperator.rounds.observed import WorkloadState, WorkloadStatus
 from fedoperator.sites.agent.results import figures
 from fedoperator.sites.agent.results.keeper import ResultKeeper
+from fedoperator.sites.agent.unsent import readings
+from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records import nofollow
 from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.audit import trained_files
@@ -18,6 +20,7 @@ from fedtrain.contract import (
     EVALUATION_ERROR_FILE,
     LOCAL_RESULT_NOTE,
     RECORD_COUNTS_FILE,
+    TESTED_FILES_NOTE,
     TRAINED_FILES_LIMIT,
     TRAINED_FILES_NOTE,
     RecordCounts,
@@ -67,19 +70,36 @@ class TaskNotes:
         self._shown[topic] = counts
 
     def _collect_files(self, task: TaskRecord) -> None:
+        worker = Worker(task.uid, task.training, task.participant)
+        readings.record_end(
+            self.root, worker, task.id, self._record_trained(task), self._find_tested(task)
+        )
+
+    def _record_trained(self, task: TaskRecord) -> TrainedFiles | None:
         about = {"training": task.training, "uid": task.uid, "participant": task.participant}
         attempt = {"role": task.role.capitalize(), "round": task.round, "attempt": task.attempt}
         try:
-            files = TrainedFiles.from_json(
-                self._read(task, TRAINED_FILES_NOTE, TRAINED_FILES_LIMIT)
-            )
-        except FileNotFoundError:
-            return  # only recipes list their files, and only once they begin to train
+            files = self._read_files(task, TRAINED_FILES_NOTE)
         except (OSError, ValueError) as error:
             trained_files.record_unknown(self.root, about | attempt, str(error)[:_ERROR_LIMIT])
             self.log(f"{task.title} left an unreadable list of its data files: {error}")
-        else:
+            return None
+        if files is not None:
             trained_files.record(self.root, about | attempt, files)
+        return files
+
+    def _find_tested(self, task: TaskRecord) -> TrainedFiles | None:
+        try:
+            return self._read_files(task, TESTED_FILES_NOTE)
+        except (OSError, ValueError) as error:
+            self.log(f"{task.title} left an unreadable list of its test files: {error}")
+            return None
+
+    def _read_files(self, task: TaskRecord, name: str) -> TrainedFiles | None:
+        try:
+            return TrainedFiles.from_json(self._read(task, name, TRAINED_FILES_LIMIT))
+        except FileNotFoundError:
+            return None  # only recipes list their files, and only once they have read them
 
     def _collect_outcome(self, task: TaskRecord, workload: WorkloadStatus | None) -> None:
         attempt = {"round": task.round, "attempt": task.attempt}

@@ -15,10 +15,10 @@ from fedoperator.resources.task_result import SITE_DISK_FAILED
 from fedoperator.rounds.observed import AttemptKey, Problem
 from fedoperator.sites.agent.ledger.copies import QUEUED
 from fedoperator.sites.agent.state import Agent
-from fedoperator.sites.agent.steps import CONSENT_MISSING
-from fedoperator.sites.agent.unsent import data_files, leftovers, origins
+from fedoperator.sites.agent.steps import CONSENT_MISSING, DATA_KEEPS_CHANGING
+from fedoperator.sites.agent.unsent import data_files, leftovers, origins, readings
 from fedoperator.sites.agent.unsent.origins import Origin, Worker
-from fedoperator.sites.records import consequences
+from fedoperator.sites.records import consequences, storage
 from fedoperator.sites.records.audit import decisions, log
 from fedoperator.sites.records.consent import data_terms
 from fedoperator.sites.records.consent.coverage import Consent
@@ -63,10 +63,14 @@ def poll(agent: Agent) -> str:
     return fault
 
 
-def admit(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:
+def admit(
+    agent: Agent, offer: Offer, consent: Consent, *, is_upload: bool = False
+) -> Problem | None:
     """Bind a task to the consent and files with which it is about to start or be sent, or return
     why it must wait."""
-    return check_consent(agent, offer, consent) or _check_files(agent, offer, consent)
+    return check_consent(agent, offer, consent) or _check_files(
+        agent, offer, consent, is_upload=is_upload
+    )
 
 
 def check_consent(agent: Agent, offer: Offer, consent: Consent | None) -> Problem | None:
@@ -108,12 +112,14 @@ def identify_test_data(agent: Agent, offer: Offer, spec: ConsentSpec) -> str:
     worker = Worker.from_offer(offer)
     if offer.task.role not in LOCAL_RESULT_FILES:
         return ""
-    if digests := data_files.read_tested(agent.folder.root, worker):
+    if digests := data_files.read_tested(agent.folder.root, offer):
         return data_terms.fingerprint_records(spec, digests)
     return _load(agent)[worker].discard or "original"
 
 
-def _check_files(agent: Agent, offer: Offer, consent: Consent) -> Problem | None:
+def _check_files(
+    agent: Agent, offer: Offer, consent: Consent, *, is_upload: bool
+) -> Problem | None:
     """An agent on a cluster cannot see the data, and only a recipe's command names its files."""
     task, record, root = offer.task, agent.records[offer.id], agent.folder.root
     if not agent.is_local or task.probe or task.role in (Role.INIT, Role.OPEN):
@@ -122,8 +128,15 @@ def _check_files(agent: Agent, offer: Offer, consent: Consent) -> Problem | None
     if command is None or folder is None:
         return None
     worker = Worker.from_offer(offer)
-    if record.scan is None:
-        scan = partial(data_files.scan, root, worker, folder, command, task.role)
+    origin = _load(agent)[worker]
+    if origin.is_stopped:
+        return Problem(reason=DATA_KEEPS_CHANGING, message=_explain_stop(agent, worker))
+    if record.scan is None or record.scans_upload != is_upload:
+        if is_upload:
+            scan = partial(data_files.scan_for_upload, root, offer, folder)
+        else:
+            scan = partial(data_files.scan_for_start, root, offer, folder, command)
+        record.scans_upload = is_upload
         record.scan = agent.client.run_in_thread(scan)
         futures.wait([record.scan], _SCAN_WAIT)
     if not record.scan.done():
@@ -134,12 +147,38 @@ def _check_files(agent: Agent, offer: Offer, consent: Consent) -> Problem | None
         if time.monotonic() - found.ended_at > _SCAN_LIFETIME:
             return COMPARING
         if found.has_changed:
-            _store(agent, worker, _load(agent)[worker].replace(is_void=True, keeps_state=True))
+            lost = (*origin.lost_rounds, *_list_lost_rounds(agent, offer, is_upload=is_upload))
+            _store(agent, worker, origin.replace(is_void=True, keeps_state=True, lost_rounds=lost))
             return _DISCARDING
-        data_files.record(root, worker, found)
+        if not is_upload:
+            has_output = storage.has_output(agent.folder, offer)
+            readings.record_start(
+                root, offer, found.grown, agent.tasks or (), has_output=has_output
+            )
+            data_files.record(root, worker, found)
     except OSError as error:
         return Problem(reason=SITE_DISK_FAILED, message=f"cannot check the data files: {error}")
     return None
+
+
+def _list_lost_rounds(agent: Agent, offer: Offer, *, is_upload: bool) -> set[int]:
+    """The rounds whose work a discard takes. A change between two tasks takes none."""
+    task, worker = offer.task, Worker.from_offer(offer)
+    lost = {task.round} if is_upload else set()
+    for reading in readings.read_all(agent.folder.root, worker).values():
+        if reading.listed and (reading.role, reading.round) == (task.role, task.round):
+            lost.add(task.round)  # an interrupted run, which this one could have resumed
+    started = agent.runner.statuses()
+    for other in agent.list_open_offers():
+        if other.id in started and _belongs_to(worker, other.id, other.key):
+            lost.add(other.task.round)
+    return lost
+
+
+def _explain_stop(agent: Agent, worker: Worker) -> str:
+    command = f"fedtrain consent {worker.consent} {agent.consents.flags} --data FOLDER"
+    remedy = f"train on a snapshot: copy them to a folder that stays the same, and run `{command}`"
+    return f"{decisions.FILES_KEEP_CHANGING}, so the site has stopped training; {remedy}"
 
 
 def _follow(agent: Agent, worker: Worker, consent: Consent | None) -> None:
@@ -163,9 +202,10 @@ def _follow(agent: Agent, worker: Worker, consent: Consent | None) -> None:
         leftovers.remove_states(agent.folder, worker)
     data_files.forget(agent.folder.root, worker)
     if origin.keeps_state:
-        entry = worker._asdict() | {"reason": decisions.FILES_CHANGED}
-        log.append(agent.folder.root, decisions.DISCARDED, entry)
-        agent.log(f"{worker.consent}: {decisions.FILES_CHANGED}, so its round starts over")
+        reason = decisions.FILES_KEEP_CHANGING if origin.is_stopped else decisions.FILES_CHANGED
+        log.append(agent.folder.root, decisions.DISCARDED, worker._asdict() | {"reason": reason})
+        if not origin.is_stopped:  # otherwise each task says why it cannot start
+            agent.log(f"{worker.consent}: {reason}, so its round starts over")
         # The fingerprint stays, because a later withdrawal must still discard the state.
         _store(agent, worker, origin.replace(is_void=False, keeps_state=False))
         return

@@ -32,16 +32,18 @@ class HashedFiles:
     digests: Mapping[str, str]
     notes: Path
 
-    def have_changed(self) -> bool:
-        """Whether a file is gone or has other content. Raises OSError if that is unknown."""
+    def list_changed(self) -> list[str] | None:
+        """The files that have other content, or None if one is gone. Raises OSError if that is
+        unknown."""
         if not self.digests:
-            return False
+            return []
         if not all((self.folder / name).is_file() for name in self.digests):
             if not os.listdir(self.folder):
                 raise OSError(f"{self.folder} is empty; mount it, or put the data there")
-            return True
+            return None
         self.notes.parent.mkdir(parents=True, exist_ok=True)  # an owner may delete a cache
-        return hash_files(self.folder, list(self.digests), self.notes) != self.digests
+        now = hash_files(self.folder, list(self.digests), self.notes)
+        return [name for name, digest in self.digests.items() if now[name] != digest]
 
 
 def hash_files(

@@ -3,16 +3,18 @@
 import hashlib
 import json
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import fedtrain
-from fedtrain.contract import SCRATCH_ENV, Stage, training_folder
+from fedtrain.contract import SCRATCH_ENV, Stage, TrainedFiles, training_folder
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError
 from fedtrain.log import log
 from fedtrain.recipes.data import DataOptions, Encoder, Split, prepare_splits
 from fedtrain.recipes.data.cache import remove_shared_caches
+from fedtrain.recipes.data.growth import has_only_new_lines
 from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.training.batches import Records
 from fedtrain.recipes.training.preview import show_records
@@ -65,10 +67,31 @@ class OwnRecords:
         """Why the records that were read earlier may no longer be used, if so."""
         used = [one for pair in self._splits.values() for one in (pair if with_tests else pair[:1])]
         try:
-            has_changed = any(split.hashed.have_changed() for split in used if split is not None)
+            has_changed = any(self._has_changed(split) for split in used if split is not None)
         except OSError:  # its text may name a file, and the next process reports it properly
             return "the data files can no longer be read"
         return "the data files have changed" if has_changed else None
+
+    def _has_changed(self, split: Split) -> bool:
+        """Appended lines do not count. Like new files, they are left to the next process."""
+        hashed = split.hashed
+        if (names := hashed.list_changed()) is None:
+            return True
+        sizes = {file.name: file.size for file in split.files.listed}
+        for name in names:
+            path = hashed.folder / name
+            if name not in sizes or not has_only_new_lines(path, sizes[name], hashed.digests[name]):
+                return True
+        if names:
+            self.warn("the data files have new lines, which only a new process will read")
+        return False
+
+    def list_files(self) -> TrainedFiles:
+        """All files that have been read so far."""
+        notes = [split.files for pair in self._splits.values() for split in pair if split]
+        distinct = list(dict.fromkeys(notes))
+        merged = TrainedFiles.from_files([file for note in distinct for file in note.listed])
+        return replace(merged, count=sum(note.count for note in distinct))
 
     def compute_fingerprint(self, split: Split) -> str:
         """A digest of a split's files, and of the settings that make records and people of them."""

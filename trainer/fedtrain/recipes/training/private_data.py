@@ -1,7 +1,7 @@
 """Reads the records of a task and tells their owner how that went; with a budget, nobody else.
 
 $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/data.log
-$FEDTRAIN_LEDGER/records.json, data-files.json                  for a site's agent
+$FEDTRAIN_LEDGER/records.json, *-files.json                     for a site's agent
 """
 
 import os
@@ -15,9 +15,9 @@ from fedtrain.contract import (
     DATA_LOG,
     LEDGER_ENV,
     RECORD_COUNTS_FILE,
-    TRAINED_FILES_NOTE,
     ParticipantTask,
     RecordCounts,
+    TrainedFiles,
 )
 from fedtrain.distributed.collective import Ranks, get_rank
 from fedtrain.errors import DataError
@@ -111,15 +111,15 @@ def publish_counts(split: Split, failed: int) -> None:
         atomic.replace_file(Path(folder) / RECORD_COUNTS_FILE, counts.to_json())
 
 
-def publish_files(split: Split) -> None:
-    """On rank 0, tell the agent which files the current task trains on, if this is a site.
+def publish_files(name: str, files: TrainedFiles) -> None:
+    """On rank 0, tell the agent which files the current task works on, if this is a site.
 
     The note is on disk before the first step, so that it outlasts a task or machine that dies.
     """
     if get_rank() == 0 and (folder := os.environ.get(LEDGER_ENV)):
-        note = Path(folder) / TRAINED_FILES_NOTE
+        note = Path(folder) / name
         make_folder(note.parent)
-        with atomic.stage_file(note, split.files.to_json(), fsync=True) as staged:
+        with atomic.stage_file(note, files.to_json(), fsync=True) as staged:
             atomic.rename_over(staged, note)
         sync_folder(note.parent)
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 import fedtrain
-from fedtrain.contract import NO_IMAGES, Role
+from fedtrain.contract import NO_IMAGES, TESTED_FILES_NOTE, TRAINED_FILES_NOTE, Role
 from fedtrain.distributed.collective import get_rank
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.participant import alone_baseline
@@ -46,7 +46,7 @@ class Tasks(ABC):
             self._records.warn(warning)
         if has_trained_experts(recipe.model):
             self._records.warn(NO_BALANCING_LOSS)
-        publish_files(split)
+        publish_files(TRAINED_FILES_NOTE, split.files)
         fingerprint = self._records.compute_fingerprint(split)
         bind_checkpoints(rnd, fingerprint)
         if context.task is not None and context.task.role is Role.ALONE and get_rank() == 0:
@@ -59,7 +59,11 @@ class Tasks(ABC):
         if tests is None:
             message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
             raise ContractError("NoEvaluate", message)
-        metrics = self._measure(tests)
+        try:
+            metrics = self._measure(tests)  # The check of memorization reads further files.
+        finally:
+            # With a budget, the agent must treat a failed evaluation like any other.
+            publish_files(TESTED_FILES_NOTE, self._records.list_files())
         for line in self._recipe.scorer.take_warnings():
             self._records.warn(line)
         return metrics

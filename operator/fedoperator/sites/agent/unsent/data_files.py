@@ -1,7 +1,9 @@
-"""Compares a recipe's data files with those that a worker's tasks have started on.
+"""Compares a recipe's data files with those that a worker's tasks have started on, and have read.
 
-A new file is no change: unsent work then holds nothing that the owner has taken back, and a folder
-that keeps growing would otherwise never send a result.
+A new file or an appended line is no change: unsent work then holds nothing that the owner has taken
+back, and data that keeps growing would otherwise never yield a result.
+
+The recipes' modules are imported late, because they load numpy, which other agents can do without.
 """
 
 import json
@@ -9,25 +11,37 @@ import os
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 from fedoperator.api.consent_status import RequestContext
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.common import files
-from fedoperator.sites.agent.unsent import origins
+from fedoperator.protocol.offers import Offer
+from fedoperator.sites.agent.unsent import origins, readings
 from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records.consent.coverage import Consent
 from fedtrain.contract import DATA_ENV, Role
 
 _TRAINING, _TESTS = "files", "test-files"
-_Digests = dict[str, str]
+
+
+class Version(NamedTuple):
+    """A file's content. Agents of 0.8.0 recorded no size."""
+
+    digest: str
+    size: int | None = None
+
+
+_Versions = dict[str, Version]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scan:
-    """`added` has the digests of new files by kind, and `ended_at` is in monotonic seconds."""
+    """`added` has the new and the `grown` files by kind, and `ended_at` is in monotonic seconds."""
 
     has_changed: bool = False
-    added: dict[str, _Digests] = field(default_factory=dict)
+    added: dict[str, _Versions] = field(default_factory=dict)
+    grown: set[str] = field(default_factory=set)
     ended_at: float = field(default_factory=time.monotonic)
 
 
@@ -39,36 +53,67 @@ def find_folder(consent: Consent) -> Path | None:
     return Path(context.scripts_folder or "", named) if named else None
 
 
-def scan(root: Path, worker: Worker, folder: Path, command: RecipeCommand, role: Role) -> Scan:
+def scan_for_start(root: Path, offer: Offer, folder: Path, command: RecipeCommand) -> Scan:
     """Hash what has been touched, which may take long. Raises OSError if a known file is out of
     reach."""
-    # These load numpy, which other agents can do without.
-    from fedtrain.recipes.data.file_digests import HashedFiles, hash_files
     from fedtrain.recipes.data.files import list_readable
 
+    worker = Worker.from_offer(offer)
     tests = list_readable(folder, command.list_values(f"--{_TESTS}"))
     training = list_readable(folder, command.list_values(f"--{_TRAINING}")) - tests
     added = {}
+    all_grown: set[str] = set()
     for kind, names in ((_TRAINING, training), (_TESTS, tests)):
-        known, notes = _read(root, worker, kind), origins.locate(root, worker, f"{kind}-notes")
-        is_used = kind == _TRAINING or role is not Role.TRAIN
-        if is_used and HashedFiles(folder, known, notes).have_changed():
+        known = _read(root, worker, kind)
+        notes = origins.locate(root, worker, f"{kind}-notes")
+        new = names - known.keys()
+        if kind in _list_used(offer):
+            if (grown := _list_grown(folder, known, notes)) is None:
+                return Scan(has_changed=True)
+            all_grown |= grown
+            new |= grown | {name for name, one in known.items() if one.size is None}
+        if new:
+            # The notes forget every file that is left out here.
+            now = _hash_versions(folder, sorted(names | new), notes)
+            added[kind] = {name: now[name] for name in new}
+    return Scan(added=added, grown=all_grown)
+
+
+def scan_for_upload(root: Path, offer: Offer, folder: Path) -> Scan:
+    """Like `scan_for_start`, but the files must also hold all that the task has read. If that is
+    unknown, they must not even have grown."""
+    worker = Worker.from_offer(offer)
+    unchanged: dict[str, str] = {}
+    all_grown: set[str] = set()
+    for kind in _list_used(offer):
+        known = _read(root, worker, kind)
+        grown = _list_grown(folder, known, origins.locate(root, worker, f"{kind}-notes"))
+        if grown is None:
             return Scan(has_changed=True)
-        if names - known.keys():
-            added[kind] = hash_files(folder, sorted(names), notes)
-    return Scan(added=added)
+        all_grown |= grown
+        unchanged |= {name: one.digest for name, one in known.items() if name not in grown}
+    reading = readings.read(root, offer)  # last, because another task may start meanwhile
+    for name, size, labeled in reading.listed:
+        digest = labeled.partition(":")[2]
+        if unchanged.get(name) != digest and not _holds_records(folder / name, size, digest):
+            return Scan(has_changed=True)
+    return Scan(has_changed=not reading.covers({*all_grown, *reading.grown}))
 
 
 def record(root: Path, worker: Worker, found: Scan) -> None:
     """Raises OSError."""
-    for kind, digests in found.added.items():
-        text = json.dumps(digests | _read(root, worker, kind))
+    for kind, versions in found.added.items():
+        text = json.dumps(_read(root, worker, kind) | versions)
         files.write_atomic(origins.locate(root, worker, kind), text, durable=True)
 
 
-def read_tested(root: Path, worker: Worker) -> _Digests:
-    """The recorded digests of the files that hold the test records. Raises OSError."""
-    return _read(root, worker, _TESTS) or _read(root, worker, _TRAINING)
+def read_tested(root: Path, offer: Offer) -> dict[str, str]:
+    """The digests of the files that hold the test records, as the task has read them if that is
+    known. Raises OSError."""
+    worker = Worker.from_offer(offer)
+    known = _read(root, worker, _TESTS) or _read(root, worker, _TRAINING)
+    read = {name: digest.partition(":")[2] for name, _, digest in readings.read(root, offer).listed}
+    return {name: read.get(name, one.digest) for name, one in known.items()}
 
 
 def forget(root: Path, worker: Worker) -> None:
@@ -76,12 +121,58 @@ def forget(root: Path, worker: Worker) -> None:
     for kind in (_TRAINING, _TESTS):
         for suffix in (kind, f"{kind}-notes"):
             origins.locate(root, worker, suffix).unlink(missing_ok=True)
+    origins.locate(root, worker, readings.SUFFIX).unlink(missing_ok=True)
 
 
-def _read(root: Path, worker: Worker, kind: str) -> _Digests:
+def _list_used(offer: Offer) -> tuple[str, ...]:
+    return (_TRAINING,) if offer.task.role is Role.TRAIN else (_TRAINING, _TESTS)
+
+
+def _list_grown(folder: Path, known: _Versions, notes: Path) -> set[str] | None:
+    """None if a file has changed in any other way."""
+    from fedtrain.recipes.data.file_digests import HashedFiles
+    from fedtrain.recipes.data.growth import has_grown
+
+    digests = {name: one.digest for name, one in known.items()}
+    if (names := HashedFiles(folder, digests, notes).list_changed()) is None:
+        return None
+    for name in names:
+        digest, size = known[name]
+        if size is None or not has_grown(folder / name, size, digest):
+            return None
+    return set(names)
+
+
+def _hash_versions(folder: Path, names: list[str], notes: Path) -> _Versions:
+    from fedtrain.recipes.data.file_digests import hash_files
+    from fedtrain.recipes.data.growth import hash_start
+
+    sizes = {name: (folder / name).stat().st_size for name in names}
+    digests = hash_files(folder, names, notes)
+    for name, size in sizes.items():
+        if (folder / name).stat().st_size != size:  # it has grown while it was hashed
+            digests[name] = hash_start(folder / name, size)
+    return {name: Version(digests[name], size) for name, size in sizes.items()}
+
+
+def _holds_records(path: Path, size: int, digest: str) -> bool:
+    from fedtrain.recipes.data.growth import has_only_new_lines, hash_start
+
+    if not path.is_file():
+        return False
+    if path.stat().st_size == size:
+        return hash_start(path, size) == digest
+    return has_only_new_lines(path, size, digest)
+
+
+def _read(root: Path, worker: Worker, kind: str) -> _Versions:
     path = origins.locate(root, worker, kind)
     try:
-        return dict(json.loads(path.read_bytes()))
+        stored = dict(json.loads(path.read_bytes()))
+        return {
+            name: Version(one) if isinstance(one, str) else Version(*one)
+            for name, one in stored.items()
+        }
     except FileNotFoundError:
         return {}
     except (ValueError, TypeError) as error:

@@ -46,6 +46,7 @@ class Origin(StatusModel):
         is_void: Whether the work has to be discarded. Nothing starts or leaves until it is.
         keeps_state: Whether that spares the state between rounds, as only files have changed.
         discard: A random name for the last discard, by which a pod knows whether to sweep.
+        lost_rounds: A round for each time that changed files have cost work of it.
     """
 
     fingerprint: str | None = None
@@ -54,6 +55,12 @@ class Origin(StatusModel):
     is_void: bool = False
     keeps_state: bool = False
     discard: str | None = None
+    lost_rounds: tuple[int, ...] = ()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a round was lost twice. Only a withdrawal or other data terms end that."""
+        return len(set(self.lost_rounds)) < len(self.lost_rounds)
 
     def void(self) -> Self:
         return self.replace(is_void=True, keeps_state=False, discard=secrets.token_hex(8))

@@ -21,6 +21,7 @@ EVENTS = frozenset({GIVEN, CHANGED, WITHDRAWN, REFUSED})
 JOINED, ROSTER, RESTORED = "site joined", "roster accepted", "restore noticed"
 
 DISCARDED = "work discarded"
+FILES_KEEP_CHANGING = "the data files have changed twice in one round"
 FILES_CHANGED = "the data files have changed"
 """The reason of a discard that spares the state between rounds."""
 

@@ -142,6 +142,20 @@ def _describe_replaced(entry: Entry) -> str:
     return " That ends your consent to an earlier one of this name." * ("replaces" in entry)
 
 
+def _describe_discard(entry: Entry) -> str:
+    if entry.get("reason") == decisions.FILES_CHANGED:
+        return "Discarded the round's unsent work, because the data files had changed."
+    if entry.get("reason") == decisions.FILES_KEEP_CHANGING:
+        return (
+            "Discarded the round's unsent work again and stopped, because the data files keep "
+            "changing. To continue, choose a snapshot of them as the data folder."
+        )
+    return (
+        "Discarded all work that had not been sent when your consent ended or its data "
+        "changed. None of it will be resumed or sent."
+    )
+
+
 def _describe_withdrawal(entry: Entry) -> str:
     if entry.get("reason") == "refused":
         return "You withdrew your consent."
@@ -239,12 +253,7 @@ _SENTENCES: Mapping[str, Callable[[Entry], str]] = {
         "The gateway had heard of something that this log lacks, as after a restore from a backup. "
         "All work waits until you answer again."
     ),
-    decisions.DISCARDED: lambda entry: (
-        "Discarded the round's unsent work, because the data files had changed."
-        if entry.get("reason") == decisions.FILES_CHANGED
-        else "Discarded all work that had not been sent when your consent ended or its data "
-        "changed. None of it will be resumed or sent."
-    ),
+    decisions.DISCARDED: _describe_discard,
     decisions.GIVEN: _describe_consent,
     decisions.CHANGED: _describe_consent,
     decisions.WITHDRAWN: _describe_withdrawal,
