@@ -19,10 +19,11 @@ from benchmarks.gain.trainings import Group, Models, Setting
 from fedoperator.verdicts.interval import Z_95
 
 BY_RECORDS = Setting(name="by-records", weight="Samples")
-CHOSEN = Setting(name="uniform", fine_tune={"epochs": 2, "schedule": "Linear"})
+UNIFORM = Setting(name="uniform", fine_tune={"epochs": 2, "schedule": "Linear"})
 DOUBLE_RATE = Setting(name="double-rate", recipe={"learningRate": 0.002})
+CHOSEN = Setting(name="uniform-double-rate", recipe=DOUBLE_RATE.recipe, fine_tune=UNIFORM.fine_tune)
 CANDIDATES = (
-    CHOSEN,
+    UNIFORM,
     Setting(name="small-batch", recipe={"batchSize": 4}, fine_tune={"epochs": 1}),
     DOUBLE_RATE,
     Setting(name="short-rounds", rounds=32),
@@ -115,7 +116,7 @@ def measure(data: Path, work: Path, tested_draws: int) -> list[str]:
     dealt = members.split_same_topics(data / "banking77", len(draws))
     control = Group(members=dealt, metric="accuracy", work=work / "control")
     rows += score_members(control, train_federations(control))
-    for setting in (BY_RECORDS, CHOSEN, DOUBLE_RATE):
+    for setting in (BY_RECORDS, UNIFORM, DOUBLE_RATE):
         shared = control.train_together(setting)["large"]
         accuracy = format_mean(control.score(shared, dealt["large"].validation))
         settings.append([f"control, {setting.name}", accuracy, accuracy])

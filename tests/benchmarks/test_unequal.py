@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from benchmarks.gain import members
+from fedtrain.contract import RECIPES
 from tests.support import docs
 
 
@@ -48,3 +49,6 @@ def test_the_readme_has_the_chosen_settings():
     for field in ("rounds", "weight", "personalization"):
         assert shown[field] == measured[field]
     assert shown["recipe"]["epochs"] == measured["recipe"]["epochs"]
+    usual = trainings.build_spec(unequal.BY_RECORDS, ["north"])["recipe"]["learningRate"]
+    default = RECIPES["SFT"].choose_learning_rate(lora=True)
+    assert shown["recipe"]["learningRate"] / default == measured["recipe"]["learningRate"] / usual

@@ -25,6 +25,7 @@ def test_unequal_participants_get_the_measured_settings(init):
     spec = TrainingSpec.model_validate(read_spec())
     assert (spec.rounds, spec.recipe.epochs, spec.weight.by) == (10, 0.2, "Uniform")
     assert spec.fine_tune.parameters == {"epochs": 2, "schedule": "Linear"}
+    assert spec.recipe.learning_rate == 0.002
     assert manifest.list_spec_warnings(spec) == []
     assert "--adapted small" in printed
 
@@ -33,6 +34,7 @@ def test_similar_participants_do_not_pay_for_fine_tuning(init):
     init(*write_files(80, 40))
     assert read_spec()["weight"] == {"by": "Uniform"}
     assert "personalization" not in read_spec()
+    assert read_spec()["recipe"]["learningRate"] == 0.001
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,10 @@ def test_a_member_that_comes_and_goes_causes_one_warning_that_outlasts_its_round
     cluster = a_federation(rounds=5, history=2, retries=0, quorum={"minimum": 2})
     (warning,) = list_warnings(cluster, without_south=(1, 3, 5))
     assert warning.startswith("round 2: north has 10.0 times the weight of south")
-    assert "set weight: {by: Uniform}, and add personalization.fineTune" in warning
+    remedy = (
+        "set weight: {by: Uniform} with twice the learningRate, and add personalization.fineTune"
+    )
+    assert remedy in warning
     lines = describe.summarize(cluster.training, [cluster.round(5)], "here", "digits", False, "")
     assert warning in " ".join(" ".join(lines).split())
 

@@ -73,7 +73,7 @@ def _describe_imbalance(spec: TrainingSpec, rnd: FederatedRound) -> str | None:
     ratio = weights[large] / weights[small]
     if ratio <= MAX_RATIO:
         return None
-    remedy = "set weight: {by: Uniform}"
+    remedy = "set weight: {by: Uniform} with twice the learningRate"
     if spec.fine_tune is None:
         remedy += ", and add personalization.fineTune"
         if spec.delivers_best:

@@ -23,6 +23,7 @@ from fedoperator.cli.commands.init.memory import (
     read_size,
 )
 from fedoperator.cli.commands.init.tuning import (
+    UNEQUAL_RATE_FACTOR,
     are_unequal,
     choose_alone_epochs,
     choose_balance,
@@ -223,6 +224,8 @@ def _tune(
             tuning["recipe"]["learningRate"] = choose_tagger_rate(result.recipe, width)
     if generates:
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
+        if "weight" in tuning and are_unequal(records):
+            tuning["recipe"]["learningRate"] *= UNEQUAL_RATE_FACTOR
     return tuning
 
 

@@ -173,8 +173,8 @@ def _describe_fine_tuning(choices: Choices) -> Iterator[str]:
         unit = "epoch" if epochs == 1 else "epochs"
         yield (
             "Their sizes differ widely, so each then fine-tunes the shared model for itself, for "
-            f"{epochs:g} {unit} (spec.personalization). If all have the same mix of cases, remove "
-            "that and spec.weight, and the shared model learns faster."
+            f"{epochs:g} {unit} (spec.personalization). A small participant whose cases are like "
+            "the others' is better off with the shared model."
         )
 
 

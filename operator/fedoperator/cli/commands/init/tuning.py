@@ -23,6 +23,8 @@ _MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
 _TAGGER_RATE, _TAGGER_WIDTH = 0.0004, 384
 """The same for all weights of a tagger, and MiniLM."""
 _UNEQUAL_ROUNDS = 10
+UNEQUAL_RATE_FACTOR = 2
+"""Equal weights dilute a large participant's many steps, and a higher rate makes up for that."""
 _FINE_TUNING_EPOCHS = 2
 _HEAD_EVALUATION_EVERY = 3
 
