@@ -28,6 +28,11 @@ CONTAINER = f"{POD}.containers[0]"
 VOLUMES, MOUNTS = f"{POD}.volumes", f"{CONTAINER}.volumeMounts"
 SHELL = {"name": "shell", "image": PINNED}
 KEY = {"name": "fedtrain-agent"}
+PREFERRED_LABEL = {
+    "preferredDuringSchedulingIgnoredDuringExecution": [
+        {"weight": 1, "preference": {"matchExpressions": [{"key": "a", "operator": "Exists"}]}}
+    ]
+}
 REQUIRED = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}
 
 
@@ -166,6 +171,7 @@ REFUSED = {
     "a sidecar": put(f"{TEMPLATE}.metadata.labels", {"sidecar.istio.io/inject": "true"}),
     "a proxy": put(f"{TEMPLATE}.metadata.annotations", {"linkerd.io/inject": "enabled"}),
     "an anti-affinity": put(f"{POD}.affinity", {"podAntiAffinity": REQUIRED}),
+    "a preferred label": put(f"{POD}.affinity", {"nodeAffinity": PREFERRED_LABEL}),
     "a required neighbor": put(f"{POD}.affinity", {"podAffinity": REQUIRED}),
     "the name of the network check": put("metadata.name", probe_job.NAME, "the network check"),
     "no consent": put("metadata.ownerReferences", None),

@@ -16,9 +16,9 @@ import pytest
 
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.api.recipe import build_command
-from fedoperator.resources import job_status, placement
+from fedoperator.resources import claims, job_status, placement
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent import namespace_cache
+from fedoperator.sites.agent import namespace_cache, steps
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.network import check, probe, probe_job
@@ -27,7 +27,7 @@ from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.consent.coverage import parse_consent
-from fedtrain.contract import Message
+from fedtrain.contract import Message, Role
 from fedtrain.privacy import ledger
 from tests.support.chart.installed_site import NAME, Hospital, try_job, wait_for
 from tests.support.controller import job_statuses
@@ -342,6 +342,80 @@ def test_a_stuck_resident_job_is_replaced_without_a_failure_or_a_charge(hospital
         assert host.statuses()[f"{offer.id}-resident"].uid == runner.statuses()[offer.id].uid
         given = parse_consent(NAME, cache.consents[NAME])[0].spec.give
         assert not ledger.read(copies.locate(tmp_path, offer, given).folder).updates
+
+
+def fail_on_a_node(hospital, runner, cache):
+    runner.poll()
+    (job,) = cache.jobs
+    pod = job_statuses.pod(job, uuid.uuid4().hex[:5])
+    ended = job_statuses.ended(pod, 1, Message(reason="ScriptFailed"))
+    add_pod(hospital, pod, ended, nodeName="gpu-7")
+    name = job["metadata"]["name"]
+    path = f"/apis/batch/v1/namespaces/{hospital.namespace}/jobs/{name}/status"
+    hospital.owner.merge_patch(path, {"status": job_statuses.job_failed(name, 1)})
+    runner.poll()
+    (failed,) = runner.statuses().values()
+    return failed
+
+
+def start_retry(runner, cache):
+    offer = an_offer({"attempt": 2})
+    runner.start(offer, parse_consent(NAME, cache.consents[NAME])[0])
+    runner.poll()
+    return next(job for job in cache.jobs if job["metadata"]["name"] == offer.workload_name)
+
+
+@pytest.fixture
+def shared_claims(monkeypatch):
+    """Take the site's claims for ReadWriteMany, since their access modes cannot be changed."""
+    monkeypatch.setattr(claims, "is_single_node", lambda _: False)
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("resident", [False, True])
+@pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE])
+def test_a_site_avoids_a_failed_node_without_revealing_it_or_a_private_failure(
+    hospital, cache, tmp_path, shared_claims, role, resident
+):
+    task = {"role": role, "round": 5, "budget": {"epsilon": 8, "delta": 1e-5, "rounds": 5}}
+    offer = replace(an_offer(task), resident=resident)
+    consent = parse_consent(NAME, cache.consents[NAME])[0]
+    folder = RunDir(tmp_path)
+    with folder.lock("agent"):
+        storage.prepare(folder)
+        host = JobHost(cache, "hospital-a", hospital.read_chart(), folder)
+        runner = ResidentRunner(host, folder, LocalHub(lambda: None), 60, print)
+        with contextlib.closing(runner):
+            ledgers = copies.LedgerCopies(folder, lambda *_: None, print, runner.has_processes)
+            assert ledgers.hand_out(offer, consent.spec.give) is None
+            storage.make_folders(folder, offer)
+            runner.start(offer, consent)
+            failed = fail_on_a_node(hospital, runner, cache)
+            job = start_retry(runner, cache)
+    assert "gpu-7" in failed.problem.message
+    assert "gpu-7" not in str(steps._failed_progress(steps.TaskState(offered=None), failed, None))
+    assert ("gpu-7" in str(get_pod(job).get("affinity"))) == (role is Role.TRAIN)
+
+
+def test_a_retry_starts_although_an_older_policy_refuses_its_preference(
+    hospital, cache, shared_claims
+):
+    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+    start_task(runner, cache)
+    fail_on_a_node(hospital, runner, cache)
+    avoiding = hospital.make_job(an_offer({"attempt": 9}), chart=hospital.read_chart())
+    placement.avoid_nodes(get_pod(avoiding), ["gpu-7"])
+    policies = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies"
+    path = f"{policies}/{hospital.namespace}-fedtrain-agent-pods"
+    rules = hospital.owner.read(path)["spec"]["validations"]
+    older = "variables.pod.?affinity.?nodeAffinity.orValue({}).all(f, f.startsWith('required'))"
+    hospital.owner.merge_patch(path, {"spec": {"validations": [*rules, {"expression": older}]}})
+    try:
+        wait_for(lambda: try_job(hospital.agent, avoiding))
+        assert "affinity" not in get_pod(start_retry(runner, cache))
+    finally:
+        hospital.owner.merge_patch(path, {"spec": {"validations": rules}})
+        wait_for(lambda: not try_job(hospital.agent, avoiding))
 
 
 def find_probe(hospital):

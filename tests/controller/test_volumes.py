@@ -1,4 +1,4 @@
-"""Tests trainings on disks, with the real scheduler and the real controllers of Jobs and volumes.
+"""Tests trainings on disks and broken nodes, with the real scheduler and real controllers.
 
 The tests play the kubelets, and a provisioner whose class waits for the first consumer.
 """
@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from benchmarks.operated import world
 from devcluster import binaries, played
 from fedoperator.kube import api_session, errors
 from fedoperator.resources import claims
@@ -344,3 +345,41 @@ async def test_a_claim_that_only_waits_for_a_node_is_not_blamed(cluster):
     await cluster.add_node("a", cpu=0.01)
     await cluster.apply(on_disks())
     assert EXCHANGE not in await cluster.says("Unschedulable", "Insufficient cpu")
+
+
+async def test_a_retry_moves_to_a_sound_node_and_still_runs_if_there_is_no_other(cluster):
+    """The scheduler favors the broken node, which has the image and by far the most room."""
+
+    async def fail(attempt, *, is_rejected=False):
+        (pod,) = await cluster.scheduled("train", attempt=attempt)
+        status = job_statuses.ended(pod, 1, Message(reason="ScriptFailed", message="ECC error"))
+        if is_rejected:
+            status = {"phase": "Failed", "reason": "UnexpectedAdmissionError"}
+        await cluster._write_pod_status(pod, status)
+        return nodes_of([pod])
+
+    volume, claim = world.claim("shared", namespace=cluster.namespace)
+    await cluster.api.request("POST", "/api/v1/persistentvolumes", volume)
+    await cluster.api.request("POST", cluster.path("persistentvolumeclaims"), claim)
+    await cluster.add_node("broken", cpu=64)
+    path = f"/api/v1/nodes/{cluster.node('broken')}/status"
+    node = await cluster.api.request("GET", path)
+    node["status"]["images"] = [{"names": ["recipes:1"], "sizeBytes": 3300 * 10**6}]
+    await cluster.api.request("PUT", path, node)
+    training = on_disks(("north",), {"claimName": "shared"}, image="recipes:1")
+    training["spec"]["retries"] = 5
+    await cluster.apply(training)
+    await cluster.finish("prepare")
+    await cluster.finish("init")
+
+    assert await fail(1) == {"broken"}
+    assert await fail(2, is_rejected=True) == {"broken"}
+    await cluster.add_node("sound", cpu=2)
+    cluster.restart()
+    assert await fail(3) == {"sound"}
+    for reason in ("ScriptFailed", "PodRejected"):
+        messages = [text for found, text in await cluster.events() if found == reason]
+        assert any(cluster.node("broken") in text for text in messages)
+    # Once the script has failed everywhere, the last failure decides.
+    assert await fail(4) == {"broken"}
+    assert await cluster.finish("train") == {"sound"}

@@ -65,7 +65,8 @@ def test_a_script_that_raises_costs_its_participant_the_round(federations):
     status = reaches("troubles", "Succeeded")
     raises = the_participant("raises")
     assert (raises["state"], raises["reason"]) == ("Failed", "ScriptFailed")
-    assert raises["message"].startswith("ValueError: no luck (train.py:")
+    assert raises["message"].startswith("on node ")
+    assert ": ValueError: no luck (train.py:" in raises["message"]
     assert status["globalModel"]["round"] == 1
 
 

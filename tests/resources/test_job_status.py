@@ -529,3 +529,15 @@ def test_a_remedy_names_the_resources_that_its_reader_can_set(role, site, field)
     refused = explain([], {}, [event])
     assert field in refused
     assert ("suspend" in refused or "delete the Job" in refused) == (not site)
+
+
+@pytest.mark.parametrize("said", ["", Message(reason="ScriptFailed").encode().decode()])
+def test_a_failure_names_the_node_of_the_pod_that_failed_first(said):
+    job = a_job(a_condition("Failed", "BackoffLimitExceeded"), nodes=2)
+    pods = [
+        a_pod(1, said, at=9) | {"spec": {"nodeName": "sound"}},
+        a_pod(1, said, index=1, at=3) | {"spec": {"nodeName": "broken"}},
+    ]
+    problem = read_job(job, pods).problem
+    assert problem.node == "broken"
+    assert "node broken" in problem.message

@@ -7190,7 +7190,6 @@ spec:
               progress:
                 description: Published rounds (not counting round 0) out of spec.rounds, like 3/10.
                 maxLength: 253
-                title: text
                 type: string
               activity:
                 description: What the training is doing. The operator refreshes it when it writes
@@ -7204,12 +7203,10 @@ spec:
                   summary:
                     description: Stage and step of the first entry of `tasks`, like Training 1200/4580.
                     maxLength: 253
-                    title: text
                     type: string
                   left:
                     description: Time from `updatedAt` to `endsAt`, like 12m.
                     maxLength: 253
-                    title: text
                     type: string
                   round:
                     description: Number of the round that `roundEndsAt` is about.
@@ -7239,12 +7236,10 @@ spec:
                           description: Name of the participant that does the task; empty for fedtrain's
                             own tasks.
                           maxLength: 253
-                          title: text
                           type: string
                         role:
                           description: Role of the task, such as train, evaluate or alone.
                           maxLength: 253
-                          title: text
                           type: string
                         round:
                           description: Number of the round that the task belongs to.
@@ -7257,7 +7252,6 @@ spec:
                             It is Running if the task reports no progress, which the coordinator never
                             gets with a privacy budget.
                           maxLength: 253
-                          title: text
                           type: string
                         startedAt:
                           format: date-time
@@ -7281,7 +7275,6 @@ spec:
                           description: Tokens, records or steps per second, as `unit` says.
                         unit:
                           maxLength: 253
-                          title: text
                           type: string
                           description: 'What `speed` counts: Tokens, Records or Steps.'
                         gpuMemory:
@@ -7324,23 +7317,19 @@ spec:
                   in quarantine or out of privacy budget, like 1/2. After a success without any update
                   from some participant, the number that have contributed and of all participants.
                 maxLength: 253
-                title: text
                 type: string
               score:
                 description: The main entry of `metrics`, like accuracy=0.9.
                 maxLength: 253
-                title: text
                 type: string
               resultScore:
                 maxLength: 253
-                title: text
                 type: string
                 description: The main metric of the result, for a column of `kubectl get`.
               epsilon:
                 description: The largest epsilon that any participant has spent, and the budget, like
                   1.97 / 3.
                 maxLength: 253
-                title: text
                 type: string
               guarantee:
                 description: Which epsilon holds if that of the budget does not, and the facts from
@@ -7348,7 +7337,6 @@ spec:
                 properties:
                   caveat:
                     maxLength: 253
-                    title: text
                     type: string
                     description: What holds instead of the budget, like `4.67 against the coordinator`.
                       It is absent if nothing is known to weaken the budget.
@@ -7358,7 +7346,6 @@ spec:
                       if none does.'
                   message:
                     maxLength: 2048
-                    title: text
                     type: string
                     description: Human-readable explanation of `caveat`.
                   exposure:
@@ -7374,11 +7361,9 @@ spec:
                       hostedHolders:
                         description: The key holders without a site.
                         items:
-                          example: hospital-a
                           maxLength: 40
                           minLength: 1
                           pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                          title: name of lower-case letters, digits and -
                           type: string
                         maxItems: 3
                         type: array
@@ -7401,12 +7386,10 @@ spec:
                 description: Why the training makes no progress or has ended, in one CamelCase word.
                   A success has AllRoundsDone, StoppedEarly, EvaluationDone, BudgetSpent or ParticipantsMissing.
                 maxLength: 253
-                title: text
                 type: string
               message:
                 description: Human-readable explanation of the phase, and what to do about it.
                 maxLength: 2048
-                title: text
                 type: string
               participants:
                 description: Numbers of participants in the current round, by their state, such as
@@ -7435,7 +7418,6 @@ spec:
                 description: Quarantined participants, each with the last round that excludes it.
                   May be truncated.
                 maxLength: 253
-                title: text
                 type: string
               globalModel:
                 description: The last published global model, which is the result so far unless `result`
@@ -7448,18 +7430,15 @@ spec:
                     description: Path of the model's safetensors file, relative to the root of the
                       exchange volume; for several files, the path of their index.
                     maxLength: 253
-                    title: text
                     type: string
                   digest:
                     description: Digest of the model, which is the same for one file and for several
                       files. If the strategy has a state, such as momentum, the digest of the state
                       follows after a plus sign.
                     maxLength: 253
-                    title: text
                     type: string
                   baseModel:
                     maxLength: 253
-                    title: text
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
                 required:
@@ -7484,18 +7463,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -7514,7 +7490,6 @@ spec:
                     description: The metrics that are over all records, rather than means over participants.
                     items:
                       maxLength: 253
-                      title: text
                       type: string
                     maxItems: 20
                     type: array
@@ -7583,7 +7558,6 @@ spec:
                             name:
                               description: Name of the participant that measured the value.
                               maxLength: 253
-                              title: text
                               type: string
                             value:
                               description: Value of the metric that the participant measured.
@@ -7599,7 +7573,6 @@ spec:
                             name:
                               description: Name of the participant that measured the value.
                               maxLength: 253
-                              title: text
                               type: string
                             value:
                               description: Value of the metric that the participant measured.
@@ -7616,7 +7589,6 @@ spec:
                     description: The evaluators that the metrics lack, like north (Late). Only the
                       first three are named.
                     maxLength: 2048
-                    title: text
                     type: string
                   membershipRisk:
                     description: What the mean AUC of evaluation.memorization can hide.
@@ -7631,7 +7603,6 @@ spec:
                           name:
                             description: Name of the participant that measured the value.
                             maxLength: 253
-                            title: text
                             type: string
                           value:
                             description: Value of the metric that the participant measured.
@@ -7654,12 +7625,10 @@ spec:
                   claimName:
                     description: Name of the PersistentVolumeClaim with the model.
                     maxLength: 253
-                    title: text
                     type: string
                   path:
                     description: Folder of the model on that claim.
                     maxLength: 1024
-                    title: text
                     type: string
                   startedAt:
                     description: When the rounds succeeded.
@@ -7668,12 +7637,10 @@ spec:
                   reason:
                     description: How the rounds ended, which becomes the training's reason.
                     maxLength: 253
-                    title: text
                     type: string
                   message:
                     description: Human-readable explanation of `reason`.
                     maxLength: 2048
-                    title: text
                     type: string
                 required:
                 - startedAt
@@ -7684,18 +7651,15 @@ spec:
                   hub:
                     description: Name of the model on the Hugging Face Hub.
                     maxLength: 253
-                    title: text
                     type: string
                   commit:
                     description: The commit that was fetched, which the training keeps even if the
                       branch moves on.
                     maxLength: 253
-                    title: text
                     type: string
                   digest:
                     description: Digest of the fetched files.
                     maxLength: 253
-                    title: text
                     type: string
                   hasLaterFiles:
                     type: boolean
@@ -7712,21 +7676,17 @@ spec:
                   name:
                     description: Name of the earlier training.
                     maxLength: 253
-                    title: text
                     type: string
                   uid:
                     description: UID of the earlier training.
                     maxLength: 253
-                    title: text
                     type: string
                   claimName:
                     maxLength: 253
-                    title: text
                     type: string
                     description: Claim of its exchange volume, on a cluster.
                   folder:
                     maxLength: 4096
-                    title: text
                     type: string
                     description: Its --out folder, with `fedtrain run`.
                   model:
@@ -7739,18 +7699,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -7765,18 +7722,15 @@ spec:
                       hub:
                         description: Name of the model on the Hugging Face Hub.
                         maxLength: 253
-                        title: text
                         type: string
                       commit:
                         description: The commit that was fetched, which the training keeps even if
                           the branch moves on.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the fetched files.
                         maxLength: 253
-                        title: text
                         type: string
                       hasLaterFiles:
                         type: boolean
@@ -7790,7 +7744,6 @@ spec:
                   privacy:
                     description: Its differential privacy guarantee in words, or none.
                     maxLength: 2048
-                    title: text
                     type: string
                 required:
                 - name
@@ -7800,13 +7753,11 @@ spec:
                 type: object
               controllerImage:
                 maxLength: 1024
-                title: text
                 type: string
                 description: Image of the pods that prepare and aggregate. It follows upgrades until
                   the training ends.
               recipesImage:
                 maxLength: 1024
-                title: text
                 type: string
                 description: 'Image of the trainers that name none: the chart''s trainingPods.recipesImage
                   at the start.'
@@ -7824,7 +7775,6 @@ spec:
                 type: object
               operator:
                 maxLength: 253
-                title: text
                 type: string
                 description: The operator that runs the training, as namespace/name. Other operators
                   leave it alone, unless the annotation fedtrain.dev/operator names one of them.
@@ -7842,11 +7792,19 @@ spec:
                   the Jobs.
                 enum:
                 - PerRound
+              failedNodes:
+                items:
+                  maxLength: 253
+                  type: string
+                maxItems: 8
+                type: array
+                description: The nodes of this cluster on which tasks have failed, with the latest
+                  one last. New pods prefer other nodes.
+                x-kubernetes-list-type: atomic
               folders:
                 description: Digest of the names of the participants that have a folder on the exchange
                   volume.
                 maxLength: 253
-                title: text
                 type: string
               preparedGeneration:
                 description: Generation of the spec for which every participant has a folder on the
@@ -7867,7 +7825,6 @@ spec:
                   of counts.
                 items:
                   maxLength: 253
-                  title: text
                   type: string
                 maxItems: 20
                 type: array
@@ -7935,7 +7892,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -7951,7 +7907,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -7991,7 +7946,6 @@ spec:
                             name:
                               description: Name of the participant that measured the value.
                               maxLength: 253
-                              title: text
                               type: string
                             value:
                               description: Value of the metric that the participant measured.
@@ -8047,7 +8001,6 @@ spec:
                         name:
                           description: Name of the participant or the evaluator.
                           maxLength: 253
-                          title: text
                           type: string
                         records:
                           maxProperties: 3
@@ -8139,18 +8092,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -8205,7 +8155,6 @@ spec:
                     description: Metric that ranked the model. The model is ignored if the spec now
                       names another one.
                     maxLength: 253
-                    title: text
                     type: string
                   mode:
                     description: Whether a larger (Max) or a smaller (Min) value of the metric was
@@ -8248,7 +8197,6 @@ spec:
                   notFinite:
                     items:
                       maxLength: 253
-                      title: text
                       type: string
                     maxItems: 1000
                     type: array
@@ -8287,18 +8235,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -8325,7 +8270,6 @@ spec:
                       description: Metric that ranked the model. The model is ignored if the spec
                         now names another one.
                       maxLength: 253
-                      title: text
                       type: string
                     mode:
                       description: Whether a larger (Max) or a smaller (Min) value of the metric was
@@ -8368,7 +8312,6 @@ spec:
                     notFinite:
                       items:
                         maxLength: 253
-                        title: text
                         type: string
                       maxItems: 1000
                       type: array
@@ -8407,18 +8350,15 @@ spec:
                           description: Path of the model's safetensors file, relative to the root
                             of the exchange volume; for several files, the path of their index.
                           maxLength: 253
-                          title: text
                           type: string
                         digest:
                           description: Digest of the model, which is the same for one file and for
                             several files. If the strategy has a state, such as momentum, the digest
                             of the state follows after a plus sign.
                           maxLength: 253
-                          title: text
                           type: string
                         baseModel:
                           maxLength: 253
-                          title: text
                           type: string
                           description: Digest of the frozen base model with which the global model
                             was trained.
@@ -8442,7 +8382,6 @@ spec:
                     description: Metric that ranked the model. The model is ignored if the spec now
                       names another one.
                     maxLength: 253
-                    title: text
                     type: string
                   mode:
                     description: Whether a larger (Max) or a smaller (Min) value of the metric was
@@ -8485,7 +8424,6 @@ spec:
                   notFinite:
                     items:
                       maxLength: 253
-                      title: text
                       type: string
                     maxItems: 1000
                     type: array
@@ -8534,7 +8472,6 @@ spec:
                   metric:
                     description: Metric by which it is better.
                     maxLength: 253
-                    title: text
                     type: string
                   value:
                     description: Its value over the evaluators that scored both models, and those
@@ -8558,7 +8495,6 @@ spec:
                 type: object
               unconfirmedTarget:
                 maxLength: 2048
-                title: text
                 type: string
                 description: Names the missing evaluators that kept the last evaluation from meeting
                   stop.target.
@@ -8591,7 +8527,6 @@ spec:
                     truncated:
                       items:
                         maxLength: 253
-                        title: text
                         type: string
                       maxItems: 1000
                       type: array
@@ -8649,7 +8584,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -8665,7 +8599,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -8700,7 +8633,6 @@ spec:
                         Reconciling, OutputWarning, WeightWarning or AcceleratorWarning.'
                       maxLength: 253
                       minLength: 1
-                      title: text
                       type: string
                     status:
                       description: Whether the condition is True, False or Unknown.
@@ -8713,13 +8645,11 @@ spec:
                       description: Reason for the status in one CamelCase word, which events and metrics
                         also use.
                       maxLength: 253
-                      title: text
                       type: string
                     message:
                       description: Human-readable explanation of the reason, and what to do about
                         it.
                       maxLength: 2048
-                      title: text
                       type: string
                     lastTransitionTime:
                       description: Time of the last change of the condition's status.

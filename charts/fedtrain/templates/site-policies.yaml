@@ -115,7 +115,8 @@ spec:
     message: "spec.template.spec.serviceAccountName: the chart's trainingPods.allowed.serviceAccounts does not list it"
   - expression: variables.pod.?securityContext.?supplementalGroups.orValue([]).all(id, id in variables.allowedGroups)
     message: "spec.template.spec.securityContext.supplementalGroups: the chart's trainingPods.supplementalGroups does not list this group"
-  # Pods stay with their ReadWriteOnce claims. An anti-affinity could keep other pods off a node.
+  # Pods stay with their ReadWriteOnce claims, and avoid nodes on which tasks have failed.
+  # An anti-affinity could keep other pods off a node.
   - expression: >-
       variables.pod.?affinity.orValue({}).all(f, f in ['podAffinity', 'nodeAffinity']) &&
       variables.pod.?affinity.?podAffinity.orValue({}).all(f,
@@ -123,9 +124,11 @@ spec:
         variables.pod.affinity.podAffinity[f].all(term,
           term.podAffinityTerm.all(g, g in ['topologyKey', 'labelSelector']))) &&
       variables.pod.?affinity.?nodeAffinity.orValue({}).all(f,
+        f == 'preferredDuringSchedulingIgnoredDuringExecution' ?
+        variables.pod.affinity.nodeAffinity[f].all(term, term.preference.all(g, g == 'matchFields')) :
         f == 'requiredDuringSchedulingIgnoredDuringExecution' &&
         variables.pod.affinity.nodeAffinity[f].nodeSelectorTerms.all(term, term.all(g, g == 'matchFields')))
-    message: "spec.template.spec.affinity: may only prefer pods of this namespace, and require a node by name"
+    message: "spec.template.spec.affinity: may only prefer pods of this namespace, and choose nodes by name"
   # The network check runs before there is a consent, so it gets nothing that a consent could give.
   - expression: >-
       !variables.isProbe || (

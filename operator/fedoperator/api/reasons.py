@@ -70,6 +70,7 @@ _GROUPS = {
     # Pods.
     ("Unschedulable", "FailedCreate"): Row(ADMINISTRATOR, traits=Trait.LACKS_ROOM),
     ("NoScheduler", "InitContainerFailed", "ResultCut", "NCCLFailed"): Row(ADMINISTRATOR),
+    ("NodeRejectsPods",): Row(ADMINISTRATOR),
     ("SidecarRuns",): Row(ADMINISTRATOR, traits=Trait.HOLDS_RESULT),
     ("OOMKilled", "Evicted"): Row(traits=Trait.OVER_LIMIT),
     ("ImagePullFailed", "Inadmissible", "JobSuspended", "NodePressure"): Row(),

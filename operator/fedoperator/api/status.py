@@ -237,6 +237,9 @@ Phase = Literal[
 ]
 
 
+MAX_FAILED_NODES = 8
+
+
 class TrainingStatus(StatusModel):
     """The progress of the training, its metrics, and why it makes no progress."""
 
@@ -331,6 +334,10 @@ class TrainingStatus(StatusModel):
 
     takes_turns: bool | None = None
     """True once a resident participant has waited ten minutes for others to make room."""
+
+    failed_nodes: Annotated[list[ShortText], Field(max_length=MAX_FAILED_NODES)] | None = None
+    """The nodes of this cluster on which tasks have failed, with the latest one last. New pods
+    prefer other nodes."""
 
     folders: ShortText = ""
     """Digest of the names of the participants that have a folder on the exchange volume."""

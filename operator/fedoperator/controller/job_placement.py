@@ -38,7 +38,7 @@ class JobPlacement:
                 return problem
         if workload.trainer is None:
             await self._join_trainers(pod, workload.key.role)
-        await self._tracker.place(job, self._common_claims)
+        await self._tracker.place(job, self._common_claims, workload.avoided_nodes)
         return job
 
     async def _join_trainers(self, pod: Object, role: Role) -> None:

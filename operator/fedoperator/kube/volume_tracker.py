@@ -60,12 +60,19 @@ class VolumeTracker:
         pods = await self._cluster.list_objects("Pod", self._namespace, selector)
         return [pod["spec"] for pod in pods if claim in claims.list_mounted(pod["spec"])]
 
-    async def place(self, job: Object, common: Collection[str] = ()) -> None:
-        """Keep a new Job's pods with their disks. Several participants mount those in `common`."""
+    async def place(
+        self, job: Object, common: Collection[str] = (), avoided: Sequence[str] = ()
+    ) -> None:
+        """Keep a new Job's pods with their disks, and if possible off the `avoided` nodes.
+        Several participants mount the claims in `common`."""
         template = job["spec"]["template"]
-        found = await self.read_claims(claims.list_mounted(template["spec"]))
+        mounted = claims.list_mounted(template["spec"])
+        found = await self.read_claims(mounted)
         single = [claim["metadata"]["name"] for claim in found if claims.is_single_node(claim)]
         placement.prefer_sharers(template, single, common)
+        exchange = mounted[0]
+        if exchange not in single:  # otherwise all pods must share one node
+            placement.avoid_nodes(template["spec"], avoided)
         placement.require_nodes(template["spec"], filter(None, map(self._attachments.get, single)))
 
     async def explain(

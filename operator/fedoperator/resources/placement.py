@@ -1,4 +1,6 @@
-"""Keeps pods on one node with their ReadWriteOnce claims. The functions change a pod's spec.
+"""Keeps pods on one node with their ReadWriteOnce claims, and away from failed nodes.
+
+The functions change a pod's spec.
 
 At first, pods only *prefer* each other's node, because a ReadWriteOnce claim on NFS works across
 nodes. Once a volume has failed to attach, they *require* the node that has it. That is a node
@@ -103,6 +105,19 @@ def _match_gpu_nodes(trainers: Sequence[View]) -> list[Object]:
 def prefer_nodes(pod: Object, nodes: Iterable[str]) -> None:
     for node in sorted(set(nodes)):
         _prefer(pod, 100, {"matchFields": [_match_node(node)]})
+
+
+def avoid_nodes(pod: Object, nodes: Sequence[str]) -> None:
+    """Prefer any other node to these, and among them an earlier to a later one.
+
+    The scheduler scales the weights by the best node that has room, so the small ones count only if
+    no other node does. That matters once a faulty script has failed on all of them.
+    """
+    fields = [_match_node(node) | {"operator": "NotIn"} for node in nodes]
+    if fields:
+        _prefer(pod, 100, {"matchFields": fields})
+    for start in range(1, len(fields)):
+        _prefer(pod, 1, {"matchFields": fields[start:]})
 
 
 def require_nodes(pod: Object, nodes: Iterable[str]) -> None:

@@ -8,6 +8,7 @@ import re
 import shlex
 import textwrap
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from fedoperator.resources import pod_events, quotas
@@ -16,6 +17,7 @@ from fedoperator.resources.metadata import View
 from fedoperator.resources.task_result import TaskResult, reason_for_exit_code
 from fedoperator.rounds.observed import (
     NODE_PRESSURE,
+    POD_REJECTED,
     PULLING_IMAGE,
     SIDECAR_RUNS,
     STARTUP_GRACE,
@@ -77,21 +79,35 @@ def read_failure(
         return _read_disruption(pods, resources, text)
     if reason == "DeadlineExceeded":  # it ran for activeDeadlineSeconds after starting or resuming
         return TaskResult.from_failure(Failure.FREE, reason, text)
-    if code in (None, Exit.TRY_AGAIN) and (outcome := _read_kubelet_failure(pods, resources)):
-        return outcome
-    culprit = _first_failure(pods, code)
-    if culprit and (last := _decode(culprit)):
-        return TaskResult.from_exit_code(
+    if code in (None, Exit.TRY_AGAIN):
+        for pod in pods:
+            if outcome := _read_kubelet_failure(pod, resources):
+                return _name_node(outcome, pod)
+    pod, culprit = _find_first_failure(pods, code)
+    if last := _decode(culprit):
+        outcome = TaskResult.from_exit_code(
             culprit["exitCode"], last.reason, last.message, last.result
         )
+        return _name_node(outcome, pod)
     if code is not None:
-        return TaskResult.from_exit_code(code, reason_for_exit_code(code), text)
+        return _name_node(TaskResult.from_exit_code(code, reason_for_exit_code(code), text), pod)
     if culprit:
         reason = culprit.get("reason") or "Error"
         text = f"a container ended with exit code {culprit['exitCode']} ({reason})"
         if reason == "OOMKilled":
             text += f"; raise {resources}.limits.memory"
-    return TaskResult.from_failure(Failure.COUNTED, reason, text)
+    return _name_node(TaskResult.from_failure(Failure.COUNTED, reason, text), pod)
+
+
+def _name_node(outcome: TaskResult, pod: View) -> TaskResult:
+    """Add the pod's node to a failure, unless the script, the data or an update is at fault."""
+    assert outcome.problem is not None, "a failure has a reason"
+    node = (pod.get("spec") or {}).get("nodeName")
+    if not node or outcome.failure not in (Failure.FREE, Failure.COUNTED):
+        return outcome
+    # The node comes first, because long messages lose their end.
+    message = f"on node {node}: {outcome.problem.message}"
+    return replace(outcome, problem=replace(outcome.problem, message=message, node=node))
 
 
 def explain_pending(
@@ -235,25 +251,39 @@ def _detect_truncated_result(pods: Iterable[View]) -> Problem | None:
     return None
 
 
-def _first_failure(pods: Iterable[View], code: int | None) -> View | None:
-    """The container that failed first, with `code` if given; later ones ended after SIGTERM.
+def _find_first_failure(pods: Iterable[View], code: int | None) -> tuple[View, View]:
+    """The pod and the container that failed first, with `code` if given.
 
-    Times are in whole seconds, so within a second the reason Terminated sorts last.
+    Both are empty if none did. Later ones ended after SIGTERM. Times are in whole seconds, so
+    within a second the reason Terminated sorts last.
     """
 
-    def order(state: View) -> tuple[str, bool]:
+    def order(failure: tuple[View, View]) -> tuple[str, bool]:
+        _, state = failure
         message = _decode(state)
         return state.get("finishedAt") or "", message is not None and message.reason == "Terminated"
 
-    failed = (s for s in _exit_states(pods) if s.get("exitCode") and code in (None, s["exitCode"]))
-    return min(failed, key=order, default=None)
+    failed = [
+        (pod, state)
+        for pod in pods
+        for state in _exit_states([pod])
+        if state.get("exitCode") and code in (None, state["exitCode"])
+    ]
+    if not failed:
+        return {}, {}
+    return min(failed, key=order)
 
 
 def _read_disruption(pods: Sequence[View], resources: str, default: str) -> TaskResult:
     """Why a pod was evicted or preempted, which only the pod says, if it still exists."""
-    conditions = (c for pod in pods for c in (pod.get("status") or {}).get("conditions") or ())
-    texts = (c.get("message") for c in conditions if c["type"] == "DisruptionTarget")
-    text = next(filter(None, texts), default).strip()
+    for pod in pods:
+        for condition in (pod.get("status") or {}).get("conditions") or ():
+            if condition["type"] == "DisruptionTarget" and condition.get("message"):
+                return _name_node(_explain_disruption(condition["message"].strip(), resources), pod)
+    return _explain_disruption(default.strip(), resources)
+
+
+def _explain_disruption(text: str, resources: str) -> TaskResult:
     if lacking := re.match(r"The node was low on resource: ([\w-]+)", text):
         remedy = "use fewer of them"  # inodes and process ids cannot be requested
         if lacking[1] in ("memory", "ephemeral-storage"):
@@ -263,33 +293,31 @@ def _read_disruption(pods: Sequence[View], resources: str, default: str) -> Task
     return TaskResult.from_failure(Failure.FREE, "Disrupted", text)
 
 
-def _read_kubelet_failure(pods: Sequence[View], resources: str) -> TaskResult | None:
+def _read_kubelet_failure(pod: View, resources: str) -> TaskResult | None:
     """Why a kubelet rejected or lost a pod, or evicted it for exceeding its storage limit."""
-    for pod in pods:
-        status, ended = pod.get("status") or {}, _exit_states([pod])
-        if status.get("phase") != "Failed":
-            continue
-        evicted = status.get("reason") == "Evicted"  # an evicted pod may have no ended containers
-        if not evicted and any(state.get("reason") in _NODE_RESTART_REASONS for state in ended):
-            node = (pod.get("spec") or {}).get("nodeName", "")
-            text = f"node {node} has restarted, or lost a container that ran there"
-            return TaskResult.from_failure(Failure.FREE, "NodeLost", text)
-        for container in () if ended else status.get("initContainerStatuses") or ():
-            if code := _state(container, "terminated").get("exitCode"):
-                text = f"injected init container {container['name']!r} ended with exit code {code}"
-                return TaskResult.from_failure(
-                    Failure.FREE, "InitContainerFailed", f"{text}; see its log"
-                )
-        detail = (status.get("message") or "").strip()
-        if evicted:
-            remedy = f"write less, or raise that limit of {resources}"
+    status, ended = pod.get("status") or {}, _exit_states([pod])
+    if status.get("phase") != "Failed":
+        return None
+    evicted = status.get("reason") == "Evicted"  # an evicted pod may have no ended containers
+    if not evicted and any(state.get("reason") in _NODE_RESTART_REASONS for state in ended):
+        text = "the node has restarted, or lost a container that ran there"
+        return TaskResult.from_failure(Failure.FREE, "NodeLost", text)
+    for container in () if ended else status.get("initContainerStatuses") or ():
+        if code := _state(container, "terminated").get("exitCode"):
+            text = f"injected init container {container['name']!r} ended with exit code {code}"
             return TaskResult.from_failure(
-                Failure.COUNTED, "Evicted", f"{detail.rstrip('.')}; {remedy}"
+                Failure.FREE, "InitContainerFailed", f"{text}; see its log"
             )
-        # A kubelet rejects a pod with a reason such as OutOfcpu or UnexpectedAdmissionError.
-        if status.get("reason") and not _containers(pod):
-            text = f"{status['reason']}: {detail}"
-            return TaskResult.from_failure(Failure.FREE, "PodRejected", text)
+    detail = (status.get("message") or "").strip()
+    if evicted:
+        remedy = f"write less, or raise that limit of {resources}"
+        return TaskResult.from_failure(
+            Failure.COUNTED, "Evicted", f"{detail.rstrip('.')}; {remedy}"
+        )
+    # A kubelet rejects a pod with a reason such as OutOfcpu or UnexpectedAdmissionError.
+    if status.get("reason") and not _containers(pod):
+        text = f"{status['reason']}: {detail}"
+        return TaskResult.from_failure(Failure.FREE, POD_REJECTED, text)
     return None
 
 

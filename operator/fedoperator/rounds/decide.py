@@ -22,7 +22,7 @@ from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds import phases, wake_up
-from fedoperator.rounds.attempts import size_limit
+from fedoperator.rounds.attempts import failed_nodes, size_limit
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.jobs import (
     deletion,
@@ -91,6 +91,7 @@ def decide(
         status = output.begin(context, status)
     if status.output is not None:
         status, rounds = _continue_output(context, status, rounds)
+    status = failed_nodes.update_status(context, status, before)
     rounds = _finalize_rounds(context, status, before, rounds)
 
     plan = _plan_workloads(context, status, observed, rounds)

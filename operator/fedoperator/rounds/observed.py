@@ -22,6 +22,12 @@ SIDECAR_RUNS = "SidecarRuns"
 NODE_PRESSURE = "NodePressure"
 """Reason of a task whose pod was evicted because its node ran low on memory or disk."""
 
+POD_REJECTED = "PodRejected"
+"""Reason of a task whose pod a kubelet has refused to start, for example after losing a GPU."""
+
+NODE_REJECTS_PODS = "NodeRejectsPods"
+"""Reason of a task to which that keeps happening."""
+
 UPLOAD_OVERDUE = "UploadOverdue"
 """Reason of a task whose upload continues after its deadline."""
 
@@ -98,12 +104,14 @@ class Problem:
     Attributes:
         missing_claim: the claim that a pod waits for, if that does not exist.
         exceeds_count: whether a quota allows no further Job or pod, counting finished ones.
+        node: the node of the pod that failed, if that is known.
     """
 
     reason: str
     message: str
     missing_claim: str = ""
     exceeds_count: bool = False
+    node: str = ""
 
 
 RESULT_LOST = Problem(reason="ResultLost", message="the pod's result was lost; retrying")

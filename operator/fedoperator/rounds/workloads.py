@@ -65,6 +65,11 @@ class Workload:
         return processes_per_node(self.trainer) if self.trainer else 1
 
     @property
+    def avoided_nodes(self) -> list[str]:
+        """The nodes that its pods should get only for lack of others."""
+        return self.training.status.failed_nodes or []
+
+    @property
     def has_scratch(self) -> bool:
         """Whether the pods mount the participant's scratch volume."""
         return self.key.role.traits.has_scratch

@@ -173,18 +173,19 @@ class ResidentCluster(SimulatedCluster):
         identity: AttemptKey,
         failure: Failure = Failure.COUNTED,
         reason: str = "ScriptFailed",
+        node: str = "",
         **result: Any,
     ) -> None:
         carrier = self.job_for(identity)
         if carrier is None or not self._stays(carrier):
             if carrier is not None:
-                super().fail(identity, failure, reason, **result)
+                super().fail(identity, failure, reason, node, **result)
             return
         if identity in self.finished:
             self.succeed(identity)
             return
         self.mark_ready(identity)
-        problem = Problem(reason=reason, message=self.message(identity, reason))
+        problem = Problem(reason=reason, message=self.message(identity, reason), node=node)
         self.finished[identity] = replace(
             self.jobs[carrier],
             state=WorkloadState.FAILED,

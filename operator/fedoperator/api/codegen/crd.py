@@ -83,18 +83,19 @@ def training_crd() -> Schema:
     # until an operator has seen the training.
     root["properties"]["status"]["default"] = {"observedGeneration": 0}
     root["x-kubernetes-validations"] = [*map(to_validation, cross_field.ROOT_RULES), *transitions]
-    _shrink(root["properties"]["spec"])
+    _shrink(root)
     return _build_crd(training.KIND, training.PLURAL, "fedt", root, _TRAINING_COLUMNS)
 
 
-def _shrink(spec: Schema) -> None:
+def _shrink(root: Schema) -> None:
     """Remove what validates nothing, because client-side apply limits a CRD to 256 KiB."""
-    for node in _walk_below(spec):
+    for node in _walk_below(root):
         # Only fedtrain's own messages and its reference show these.
         node.pop("title", None)
         node.pop("example", None)
-    participant = spec["properties"]["participants"]["items"]
-    evaluator = spec["properties"]["evaluation"]["properties"]["evaluator"]
+    fields = root["properties"]["spec"]["properties"]
+    participant = fields["participants"]["items"]
+    evaluator = fields["evaluation"]["properties"]["evaluator"]
     for party in (participant, evaluator):
         for node in _walk_below(party["properties"]["trainer"]):
             node.pop("description", None)  # spec.trainer describes the same fields

@@ -7,9 +7,16 @@ from fedoperator.api.base import truncate_time
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.common.backoff import delay
+from fedoperator.rounds.attempts import last_failure
 from fedoperator.rounds.attempts.last_failure import LastFailure
 from fedoperator.rounds.context import MAX_BACKOFF
-from fedoperator.rounds.observed import NODE_PRESSURE, Failure, Problem
+from fedoperator.rounds.observed import (
+    NODE_PRESSURE,
+    NODE_REJECTS_PODS,
+    POD_REJECTED,
+    Failure,
+    Problem,
+)
 from fedtrain.contract import Role
 
 A = TypeVar("A", bound=TaskStatus)
@@ -17,6 +24,9 @@ _INITIAL_BACKOFF = timedelta(seconds=2)
 
 PRESSURE_ATTEMPTS = 3
 """From this attempt on, a task that its node evicts is taken to be the cause of the shortage."""
+
+REJECTED_ATTEMPTS = 3
+"""From this attempt on, two rejected pods in a row mean that somebody must look at the node."""
 
 
 def backoff(times: int) -> timedelta:
@@ -36,6 +46,9 @@ def record_failure(
     """Put a task into the state Retrying or Failed after its current attempt failed."""
     if problem.reason == NODE_PRESSURE and task.attempt < PRESSURE_ATTEMPTS:
         problem = Problem(reason="Disrupted", message=problem.message)
+    if problem.reason == POD_REJECTED and _was_rejected_before(task):
+        message = f"{problem.message.rstrip('.')}; repair or cordon the node that rejects the pods"
+        problem = Problem(reason=NODE_REJECTS_PODS, message=message)
     counts = failure is Failure.COUNTED
     failures = task.failures + counts
     if role.traits.holds_round:
@@ -53,6 +66,11 @@ def record_failure(
         last_failure=LastFailure(reason=problem.reason, message=problem.message).to_text(),
         not_before=None if final else truncate_time(now + wait),
     )
+
+
+def _was_rejected_before(task: TaskStatus) -> bool:
+    before = last_failure.read(task).reason
+    return task.attempt >= REJECTED_ATTEMPTS and before in (POD_REJECTED, NODE_REJECTS_PODS)
 
 
 def next_attempt(task: A) -> A:

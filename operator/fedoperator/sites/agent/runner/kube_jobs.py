@@ -3,8 +3,9 @@
 Each Job is owned by its FederatedConsent, so deleting the consent stops it even without the agent.
 """
 
+import copy
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -16,6 +17,7 @@ from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources import job_status, jobs, labels, pod_status
 from fedoperator.resources.metadata import Object, is_deleting
+from fedoperator.rounds.attempts import failed_nodes
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.rounds.workloads import workload_name
 from fedoperator.runtime import status_file
@@ -31,7 +33,7 @@ from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent, is_expired, parse_consent
-from fedtrain.contract import HUB_ENV, SITE_HUB_ENV, TASK_ENV, Role
+from fedtrain.contract import HUB_ENV, SITE_HUB_ENV, TASK_ENV, Role, is_only_acknowledged
 
 
 class JobRunner(Runner):
@@ -44,6 +46,8 @@ class JobRunner(Runner):
         self._volumes = VolumeTracker(namespace.cluster, namespace.name)
         self._listed: list[Object] = []
         self._statuses: dict[str, WorkloadStatus] = {}
+        self._failed_nodes: list[str] = []
+        """Kept only in memory, because learning a node again costs one attempt."""
 
     def poll(self) -> bool:
         self._namespace.refresh()
@@ -125,17 +129,24 @@ class JobRunner(Runner):
         return []
 
     def _submit(self, job: Object, owner: str) -> None:
-        self._namespace.call(self._volumes.place(job))
+        try:
+            self._place_and_create(copy.deepcopy(job), owner, self._failed_nodes)
+        except errors.RequestRejected:
+            if not self._failed_nodes:
+                raise
+            # The admission policy of a chart before 0.9.0 refuses a preference for nodes.
+            self._place_and_create(job, owner, avoided=())
+
+    def _place_and_create(self, job: Object, owner: str, avoided: Sequence[str]) -> None:
+        self._namespace.call(self._volumes.place(job, avoided=avoided))
         create = self._namespace.cluster.create(job, owner)
         self._namespace.call(create, is_write=True)
 
     def is_allowed(self, workload: WorkloadStatus, consents: ConsentStore, now: datetime) -> bool:
         job = next(job for job in self._namespace.jobs if job["metadata"]["uid"] == workload.uid)
-        try:
-            text = job["metadata"]["annotations"][labels.OFFER_ANNOTATION]
-            offer = Offer.from_document(json.loads(text))
-        except (KeyError, json.JSONDecodeError, InvalidOffer):
-            return self._is_training_allowed(job, now)  # another version started the Job
+        offer = _read_offer(job)
+        if offer is None:
+            return self._is_training_allowed(job, now)
         return not consents.check(offer, now, is_newest=False).lacks_consent
 
     def _is_training_allowed(self, job: Object, now: datetime) -> bool:
@@ -184,12 +195,25 @@ class JobRunner(Runner):
         training = job["metadata"]["labels"][labels.TRAINING_LABEL]
         pods = cache.call(cache.cluster.list_pods(cache.name, training, [uid]))
         workload = job_status.observe(job, pods, now)
-        if workload is not None and job_status.needs_events(workload):
+        if workload is None:
+            return None
+        if not workload.resident:  # otherwise only `JobHost.record` learns which task has failed
+            self._remember_node(job, workload)
+        if job_status.needs_events(workload):
             # A misplaced task stays pending, and the site repeats it by itself. As a failure, an
             # evaluation with a budget would be acknowledged without having run.
             explained = cache.call(self._volumes.explain(workload, job, pods))
             return replace(workload, problem=explained.problem)
         return workload
+
+    def _remember_node(self, job: Object, outcome: WorkloadStatus) -> None:
+        """Avoid the node of a failed task, unless the coordinator must not learn of that failure.
+        It could notice that later pods start elsewhere."""
+        if outcome.failure is None or (first := _read_offer(job)) is None:
+            return
+        # All tasks of a resident Job have the budget of its first one.
+        if not is_only_acknowledged(replace(first.task, role=outcome.key.role)):
+            self._failed_nodes = failed_nodes.add_suspect(self._failed_nodes, outcome)
 
 
 class JobHost(JobRunner, Host):
@@ -227,6 +251,9 @@ class JobHost(JobRunner, Host):
         (self._folder.children / outcome.name).mkdir(exist_ok=True)
         status_file.write(outcome, self._folder)
         self._outcomes[outcome.name] = outcome
+        for job in self._listed:
+            if job["metadata"]["uid"] == outcome.uid:
+                self._remember_node(job, outcome)
 
     def locate_log(self, offer: Offer, first: AttemptKey) -> str:
         name = workload_name(offer.task.training, first)
@@ -237,6 +264,15 @@ class JobHost(JobRunner, Host):
             super().stop(workload)
         else:  # it has the uid of a Job that may be doing the next task
             self._folder.remove_workload(workload.name)
+
+
+def _read_offer(job: Object) -> Offer | None:
+    """The offer for which a Job was started, or None if another version wrote it differently."""
+    try:
+        text = job["metadata"]["annotations"][labels.OFFER_ANNOTATION]
+        return Offer.from_document(json.loads(text))
+    except (KeyError, json.JSONDecodeError, InvalidOffer):
+        return None
 
 
 def _works_for(pod: Object, worker: Worker) -> bool:
