@@ -198,6 +198,14 @@ def test_pods_have_only_the_supplemental_groups_of_the_sites_chart(hospital):
         assert "trainingPods.supplementalGroups" in try_job(hospital.agent, job)
 
 
+def test_the_owners_scheduler_learns_how_many_pods_a_task_needs(hospital):
+    job = hospital.make_job(
+        an_offer({"training": "own"}, nodes=3), "own.hospital-a", hospital.read_chart()
+    )
+    assert job["metadata"]["annotations"]["kai.scheduler/batch-min-member"] == "3"
+    assert try_job(hospital.agent, job) == ""
+
+
 def add_pod(hospital, pod, status, **spec):
     path, name = hospital.owner.core_path("pods"), pod["metadata"]["name"]
     hospital.owner.post(path, pod | {"spec": pod["spec"] | spec})

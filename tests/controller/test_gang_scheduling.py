@@ -133,6 +133,24 @@ async def test_without_podgroups_an_event_says_so_and_the_training_continues(har
     assert "schedulingGroup" not in (await harness.jobs())[NORTH]["spec"]["template"]["spec"]
 
 
+@pytest.mark.parametrize(
+    ("scheduler", "annotation"),
+    [
+        ("volcano", "scheduling.volcano.sh/group-min-member"),
+        ("kai-scheduler", "kai.scheduler/batch-min-member"),
+    ],
+)
+async def test_another_scheduler_finds_the_size_on_the_job(harness, scheduler, annotation):
+    training = with_nodes(2, "north")
+    training["spec"]["trainer"]["schedulerName"] = scheduler
+    await harness.apply(training)
+    await to_training(harness)
+    found = await harness.jobs()
+    assert found[NORTH]["metadata"]["annotations"][annotation] == "2"
+    assert annotation not in found["digits-prepare-0-1"]["metadata"]["annotations"]
+    assert "GangUnavailable" not in dict(await harness.events())
+
+
 @pytest.mark.release
 @pytest.mark.parametrize(("gang", "waiting"), [(True, 2), (False, 1)])
 async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(

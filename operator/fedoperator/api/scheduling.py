@@ -48,9 +48,9 @@ class Scheduling(Model):
     """Scheduler of the pods, as in core/v1; trainer.schedulerName takes precedence."""
 
     gang: bool = False
-    """Start the pods of a participant with several nodes all together, or none of them. Each
-    participant with several nodes gets a PodGroup (scheduling.k8s.io/v1beta1). If the cluster does
-    not serve PodGroups, the pods start one by one, and the event GangUnavailable reports it."""
+    """Start the pods of a participant with several nodes all together, or none of them. This
+    needs Volcano or KAI as schedulerName, or PodGroups (scheduling.k8s.io/v1beta1). Otherwise the
+    pods start one by one, and the event GangUnavailable reports it."""
 
 
 def _has_queue(spec: Any) -> bool:

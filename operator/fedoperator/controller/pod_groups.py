@@ -10,16 +10,17 @@ from collections.abc import Sequence
 from fedoperator.api.training import Training
 from fedoperator.controller.commit import MAX_REJECTIONS, Committer
 from fedoperator.kube import errors
-from fedoperator.resources import job_status, jobs
+from fedoperator.resources import gangs, job_status, jobs
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.plan import Event
 
 GANG_UNAVAILABLE = Event(
     reason="GangUnavailable",
-    message="this cluster does not serve PodGroups, so pods start one by one; start the API server"
-    " with --feature-gates=GenericWorkload=true and"
-    " --runtime-config=scheduling.k8s.io/v1beta1=true, or remove scheduling.gang",
+    message="this cluster does not serve PodGroups, so pods start one by one; set"
+    " scheduling.schedulerName to volcano or kai-scheduler if you have one of them, use Kueue"
+    " instead of scheduling.gang, or start the API server of Kubernetes 1.37 with"
+    " --feature-gates=GenericWorkload=true and --runtime-config=scheduling.k8s.io/v1beta1=true",
     warning=True,
 )
 
@@ -48,7 +49,8 @@ class PodGroups:
             if meta["uid"] in grouped or is_deleting(job) or job_status.is_finished(job):
                 continue
             if group is None:  # An API server without PodGroups drops a pod's schedulingGroup.
-                await self._post_event_once(training, GANG_UNAVAILABLE)
+                if not gangs.has_gang_scheduler(job):
+                    await self._post_event_once(training, GANG_UNAVAILABLE)
                 continue
             try:
                 outcome = await self._committer.create_object(training, group, owner=meta["uid"])

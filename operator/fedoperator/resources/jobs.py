@@ -22,7 +22,7 @@ from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.api.trainer import Resources, TrainerFields, count_gpus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
-from fedoperator.resources import cores, corrections, network_policies, pod_settings, volumes
+from fedoperator.resources import cores, corrections, gangs, network_policies, pod_settings, volumes
 from fedoperator.resources.labels import (
     ATTEMPT_LABEL,
     EGRESS_LABEL,
@@ -194,6 +194,8 @@ def build_job(
     settings = replace(settings, annotations=annotations)
     if digest := corrections.hash_settings(training, key.role, defaults):
         document["metadata"]["annotations"][SETTINGS_HASH_ANNOTATION] = digest
+    if gangs.is_gang(workload):
+        document["metadata"]["annotations"] |= gangs.build_annotations(workload)
     if key.role is Role.FETCH:
         labels[EGRESS_LABEL] = digest
     pod = {
@@ -297,8 +299,7 @@ def _pod_affinity(workload: Workload, labels: Object) -> Object:
 
 
 def _scheduling_group(workload: Workload) -> Object:
-    scheduling = workload.training.spec.scheduling
-    if scheduling is None or not scheduling.gang or workload.nodes == 1:
+    if not gangs.is_gang(workload):
         return {}
     return {"schedulingGroup": {"podGroupName": workload.name}}
 

@@ -15,7 +15,7 @@ from fedoperator.common.formatting import truncate
 from fedoperator.kube import errors
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.protocol.offers import InvalidOffer, Offer
-from fedoperator.resources import job_status, jobs, labels, pod_status
+from fedoperator.resources import gangs, job_status, jobs, labels, pod_status
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.attempts import failed_nodes
 from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
@@ -112,6 +112,9 @@ class JobRunner(Runner):
         job["metadata"]["ownerReferences"] = [{**reference, "controller": True}]
         job["metadata"]["annotations"][labels.OFFER_ID_ANNOTATION] = offer.id
         job["metadata"]["annotations"][labels.OFFER_ANNOTATION] = json.dumps(offer.to_document())
+        if own.scheduler_name is not None and workload.nodes > 1:
+            # An offer has no `scheduling.gang`, but no task can run with only some of its pods.
+            job["metadata"]["annotations"] |= gangs.build_annotations(workload)
         for labeled in (job, job["spec"]["template"]):
             labeled["metadata"]["labels"][labels.SITE_LABEL] = self._site
         if workload.scratch is not None and offer.task.role.traits.reads_people:

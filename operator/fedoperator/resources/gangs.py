@@ -1,0 +1,30 @@
+"""Gang scheduling: the pods of a Job start all together, or not at all.
+
+The default scheduler needs a PodGroup, which `controller.pod_groups` creates. Volcano and KAI make
+their own, and take its size from an annotation of the Job, not of its pods. See Volcano's
+`getMinMemberFromUpperRes` and KAI's `K8sJobGrouper`.
+"""
+
+from fedoperator.resources.metadata import Object
+from fedoperator.rounds.workloads import Workload
+
+_SIZE_ANNOTATIONS = {
+    "volcano": "scheduling.volcano.sh/group-min-member",
+    "kai-scheduler": "kai.scheduler/batch-min-member",
+}
+"""By each scheduler's usual name."""
+
+
+def is_gang(workload: Workload) -> bool:
+    scheduling = workload.training.spec.scheduling
+    return scheduling is not None and scheduling.gang and workload.nodes > 1
+
+
+def build_annotations(workload: Workload) -> dict[str, str]:
+    """The gang's size for all schedulers, because they may be installed under other names."""
+    return dict.fromkeys(_SIZE_ANNOTATIONS.values(), str(workload.nodes))
+
+
+def has_gang_scheduler(job: Object) -> bool:
+    """Whether a Job's scheduler is known to need no PodGroup of Kubernetes."""
+    return job["spec"]["template"]["spec"].get("schedulerName") in _SIZE_ANNOTATIONS
