@@ -201,3 +201,9 @@ def test_a_recipe_that_fits_one_gpu_makes_its_initial_model_on_one(recipe, more,
     assert (init.nodes, init.processes_per_node) == ((1, 1) if is_shrunk else (2, 8))
     single = {"limits": gpus | {"nvidia.com/gpu": 1}, "requests": {"memory": "64Gi"}}
     assert init.trainer.resources.to_dict() == (single if is_shrunk else trainer["resources"])
+
+
+def test_a_pod_is_told_that_its_claims_may_hold_gpus():
+    trainer = GUESSED | {"resourceClaims": [{"name": "gpus", "resourceClaimTemplateName": "four"}]}
+    assert contract.CLAIMS_DEVICES_ENV in read_env(a_workload(Role.TRAIN, trainer=trainer))
+    assert contract.CLAIMS_DEVICES_ENV not in read_env(a_workload(Role.TRAIN, trainer=GUESSED))

@@ -9,7 +9,7 @@ import pytest
 from torch import nn
 
 from fedtrain import rounds
-from fedtrain.contract import GPUS_ENV, OUTCOME_ENV, Exit
+from fedtrain.contract import CLAIMS_DEVICES_ENV, GPUS_ENV, OUTCOME_ENV, Exit
 from fedtrain.errors import ContractError, TryAgain
 from fedtrain.participant import devices
 from fedtrain.participant.devices import Software
@@ -76,6 +76,24 @@ def test_a_recipe_without_its_gpus_fails_before_it_looks_for_its_model(
     with pytest.raises(TryAgain) as raised:
         run_recipe(SFT, ["--files=train.jsonl"])
     assert raised.value.reason == "GPUsMissing"
+
+
+@pytest.mark.parametrize("device", ["nvidia3", "kfd"])
+def test_a_recipe_fails_for_a_claimed_gpu_that_torch_misses_but_not_for_another_device(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Any, device: str
+) -> None:
+    monkeypatch.setattr(devices, "DEVICE_FOLDER", tmp_path)
+    monkeypatch.setattr(devices, "list_cards", list)  # also on a machine with GPUs
+    monkeypatch.setenv(CLAIMS_DEVICES_ENV, "1")
+    (tmp_path / "nvidia-caps-imex-channels").touch()
+    devices.check_gpus(one_per_rank=True)
+    assert "resourceClaims" in capsys.readouterr().err
+    (tmp_path / device).touch()
+    with pytest.raises(TryAgain) as raised:
+        devices.check_gpus(one_per_rank=True)
+    assert raised.value.reason == "GPUsMissing"
+    monkeypatch.delenv(CLAIMS_DEVICES_ENV)
+    devices.check_gpus(one_per_rank=True)
 
 
 def test_a_script_with_arrays_that_has_imported_torch_only_gets_a_warning(

@@ -576,6 +576,8 @@ def _container_env(workload: Workload) -> list[Object]:
         # may see a single device, which is enough if it has a single rank.
         if gpus := min(count_gpus(workload.trainer), workload.processes_per_node):
             own[contract.GPUS_ENV] = str(gpus)
+        if workload.trainer.resource_claims:
+            own[contract.CLAIMS_DEVICES_ENV] = "1"
         if (threads := cores.count_requested_threads(workload.trainer) or 1) > 1:
             own[contract.THREADS_ENV] = str(threads)
     # Escape each $, or Kubernetes would expand $(NAME), even within the user's parameters.

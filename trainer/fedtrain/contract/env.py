@@ -84,6 +84,9 @@ unset."""
 GPUS_ENV = "FEDTRAIN_GPUS"
 """Number of GPUs that this pod, or this node of `fedtrain run`, was given; unset without any."""
 
+CLAIMS_DEVICES_ENV = "FEDTRAIN_CLAIMS_DEVICES"
+"""Set if the pod has resource claims, whose devices may be GPUs."""
+
 GPU_SHARE_ENV = "FEDTRAIN_GPU_SHARE"
 """The fraction of its GPU's memory that a recipe may take, if `fedtrain run` has divided it."""
 

@@ -11,14 +11,23 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from fedtrain.common.limits import read_memory_limit
 from fedtrain.common.sizes import format_bytes
-from fedtrain.contract import GPU_SHARE_ENV, GPUS_ENV, THREADS_ENV, THREADS_READING
+from fedtrain.contract import (
+    CLAIMS_DEVICES_ENV,
+    GPU_SHARE_ENV,
+    GPUS_ENV,
+    THREADS_ENV,
+    THREADS_READING,
+)
 from fedtrain.errors import TryAgain
 from fedtrain.log import log
 from fedtrain.supervisor import gpu_errors
+
+DEVICE_FOLDER = Path("/dev")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,6 +73,8 @@ def check_gpus(*, one_per_rank: bool = False) -> None:
     import torch
 
     cards = list_cards()
+    if not cards and not given and CLAIMS_DEVICES_ENV in os.environ:
+        _check_claims()
     if one_per_rank:
         needed = max(given, ranks if cards else 0)
     elif ranks > 1 and re.fullmatch("[^,]+", os.environ.get("CUDA_VISIBLE_DEVICES", "")):
@@ -78,6 +89,17 @@ def check_gpus(*, one_per_rank: bool = False) -> None:
         if not has_kernels(card.major, card.minor, torch.cuda.get_arch_list()):
             found = f"{card.name} has compute capability {card.major}.{card.minor}"
             raise TryAgain(gpu_errors.GPUS_MISSING, f"{found}: {gpu_errors.NO_KERNELS}")
+
+
+def _check_claims() -> None:
+    """Fail if the pod has claimed a GPU, although torch sees none. Only the device files tell that
+    from a claim for something else, such as a network card."""
+    why = explain_missing_gpus(inspect_software())
+    if any(DEVICE_FOLDER.glob("nvidia[0-9]*")) or (DEVICE_FOLDER / "kfd").exists():
+        message = f"torch sees none of the GPUs from trainer.resourceClaims: {why}"
+        raise TryAgain(gpu_errors.GPUS_MISSING, message)
+    if _is_first_on_node():
+        log(f"warning: torch sees no GPU; if trainer.resourceClaims should provide one: {why}")
 
 
 def take_share(*, reading: int, is_private: bool) -> None:
