@@ -375,6 +375,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -500,6 +505,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -629,6 +639,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -752,6 +767,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -899,6 +919,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1023,6 +1048,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1163,6 +1193,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1375,6 +1410,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1650,6 +1690,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1846,6 +1891,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1974,6 +2024,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2115,6 +2170,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

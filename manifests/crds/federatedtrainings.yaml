@@ -2607,7 +2607,7 @@ spec:
                 type: string
                 description: Idle time after which a participant's resident pods are stopped, with
                   one minute to exit. New pods start when it is invited again. By default, pods stay
-                  until the training ends.
+                  until the training ends, or until participants that lack room take turns.
               model:
                 description: 'Source of the initial model: the script, an earlier training, or safetensors
                   files. Default: {"init": {}}.'
@@ -3436,9 +3436,9 @@ spec:
                   gang:
                     default: false
                     description: 'Start the pods of a participant with several nodes all together,
-                      or none of them. Each participant with several nodes gets a PodGroup (scheduling.k8s.io/v1beta1).
-                      If the cluster does not serve PodGroups, the pods start one by one, and the
-                      event GangUnavailable reports it. Default: false.'
+                      or none of them. This needs Volcano or KAI as schedulerName, or PodGroups (scheduling.k8s.io/v1beta1).
+                      Otherwise the pods start one by one, and the event GangUnavailable reports it.
+                      Default: false.'
                     type: boolean
                 type: object
               security:
@@ -5030,6 +5030,10 @@ spec:
                   the Jobs.
                 enum:
                 - PerRound
+              takesTurns:
+                type: boolean
+                description: True once a resident participant has waited ten minutes for others to
+                  make room.
               failedNodes:
                 items:
                   maxLength: 253

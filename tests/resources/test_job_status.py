@@ -541,3 +541,13 @@ def test_a_failure_names_the_node_of_the_pod_that_failed_first(said):
     problem = read_job(job, pods).problem
     assert problem.node == "broken"
     assert "node broken" in problem.message
+
+
+@pytest.mark.parametrize(
+    ("container", "expected"),
+    [("spec.containers{prepare}", None), ("spec.initContainers{proxy}", "Unhealthy")],
+)
+def test_the_startup_probe_of_a_hub_is_no_obstacle_unlike_a_sidecars(container, expected):
+    event = {"type": "Warning", "reason": "Unhealthy", "involvedObject": {"fieldPath": container}}
+    problem = read_job(a_job_of("prepare"), [a_pod()], [event]).problem
+    assert (problem and problem.reason) == expected

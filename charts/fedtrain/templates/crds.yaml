@@ -5369,7 +5369,7 @@ spec:
                 type: string
                 description: Idle time after which a participant's resident pods are stopped, with
                   one minute to exit. New pods start when it is invited again. By default, pods stay
-                  until the training ends.
+                  until the training ends, or until participants that lack room take turns.
               model:
                 description: 'Source of the initial model: the script, an earlier training, or safetensors
                   files. Default: {"init": {}}.'
@@ -6198,9 +6198,9 @@ spec:
                   gang:
                     default: false
                     description: 'Start the pods of a participant with several nodes all together,
-                      or none of them. Each participant with several nodes gets a PodGroup (scheduling.k8s.io/v1beta1).
-                      If the cluster does not serve PodGroups, the pods start one by one, and the
-                      event GangUnavailable reports it. Default: false.'
+                      or none of them. This needs Volcano or KAI as schedulerName, or PodGroups (scheduling.k8s.io/v1beta1).
+                      Otherwise the pods start one by one, and the event GangUnavailable reports it.
+                      Default: false.'
                     type: boolean
                 type: object
               security:
@@ -7792,6 +7792,10 @@ spec:
                   the Jobs.
                 enum:
                 - PerRound
+              takesTurns:
+                type: boolean
+                description: True once a resident participant has waited ten minutes for others to
+                  make room.
               failedNodes:
                 items:
                   maxLength: 253
@@ -9260,6 +9264,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9385,6 +9394,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9514,6 +9528,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9637,6 +9656,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -9784,6 +9808,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9908,6 +9937,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10048,6 +10082,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10260,6 +10299,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10535,6 +10579,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10731,6 +10780,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10859,6 +10913,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When other resident pods last made room for the task, which then
+                        has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11000,6 +11059,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When other resident pods last made room for the task, which then
+                      has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

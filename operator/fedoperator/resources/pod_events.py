@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from fedoperator.resources.metadata import View
+from fedtrain.contract import Role
 
 _STARTING_COMPONENTS = frozenset(
     {"kubelet", "attachdetach-controller", "persistentvolume-controller", "resource_claim"}
@@ -43,10 +44,16 @@ def find_unfinished_pull(events: Sequence[View]) -> View | None:
 def _is_obstacle(event: View) -> bool:
     """Whether an event may be why its object waits. Others warn too, such as a policy that only
     audits. A warning that names no source is taken at its word."""
-    if event.get("type") != "Warning":
+    if event.get("type") != "Warning" or _is_hub_starting(event):
         return False
     source = (event.get("source") or {}).get("component") or event.get("reportingComponent")
     return not source or source in _STARTING_COMPONENTS or event.get("reason") in _WAITING_REASONS
+
+
+def _is_hub_starting(event: View) -> bool:
+    """The hub's only probe is its startup probe, which fails until the hub listens."""
+    _, container = _get_container(event)
+    return event.get("reason") == "Unhealthy" and container == f"spec.containers{{{Role.PREPARE}}}"
 
 
 def _get_container(event: View) -> tuple[str, str]:
