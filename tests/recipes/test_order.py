@@ -15,6 +15,7 @@ from fedtrain.participant.exchange_store import Store
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training import context, time_limit
 from fedtrain.recipes.training.batches import RoundBatches
+from fedtrain.supervisor import task_warnings
 from tests.support.privacy.hospital import BUDGET
 from tests.support.recipes.sft import Site
 
@@ -120,6 +121,21 @@ def test_a_duration_continues_from_the_position_on_the_scratch(site, has_scratch
         site.run(site.task(number, attempt, seconds=60, batchSize=4))
     assert len(site.seen) == len(WORDS)
     assert (sorted(site.seen) == WORDS) == has_scratch
+
+
+@pytest.mark.parametrize("has_scratch", [True, False])
+@pytest.mark.parametrize(("rounds", "warns"), [(12, False), (13, True)])
+def test_a_duration_warns_from_round_1_of_more_than_four_epochs(
+    site, capfd, has_scratch, rounds, warns
+):
+    site.begin()
+    if not has_scratch:
+        site.patch.delenv(SCRATCH_ENV)
+    site.patch.setattr(task_warnings, "leave", (left := []).append)
+    site.patch.setattr(time_limit, "monotonic", itertools.count(0, 30).__next__)
+    site.run(*(site.task(number, rounds=rounds, seconds=60, batchSize=4) for number in (1, 2)))
+    assert left == ["RecordsRepeated"] * 2 * warns
+    assert capfd.readouterr().err.count("train for 4.4 epochs") == warns
 
 
 def test_the_owner_is_told_if_the_training_covers_only_a_part(site, capfd):

@@ -93,6 +93,16 @@ def test_the_estimated_rounding_error_is_that_of_real_integers():
     assert cluster.round(1).status.measured.rounding_error == pytest.approx(error, rel=0.02)
 
 
+def test_each_participant_that_repeats_its_records_is_announced_once():
+    cluster = a_cluster(rounds=4).in_round(1)
+    for names in (["south"], ["south"], ["south", "east"]):
+        for name in names:
+            cluster.succeed(cluster.task(name), warning="RecordsRepeated")
+        cluster.settle().succeed_all().settle().succeed_all().settle()
+    first, second = (one.message for one in cluster.events if one.reason == "RecordsRepeated")
+    assert ("south" in first, "east" in first, "east" in second) == (True, False, True)
+
+
 def test_the_status_names_a_participant_without_any_image():
     cluster = a_cluster().in_round(1)
     cluster.succeed(cluster.task("south"), warning="NoImages")

@@ -12,4 +12,7 @@ REFERENCE_DIFFERS = "ReferenceDiffers"
 NO_IMAGES = "NoImages"
 """The recipe reads images, but no record has one. A task with a privacy budget never says so."""
 
-RESULT_WARNINGS = (REFERENCE_DIFFERS, NO_IMAGES)
+RECORDS_REPEATED = "RecordsRepeated"
+"""At this round's speed, `recipe.duration` takes a language model beyond `MOST_EPOCHS`."""
+
+RESULT_WARNINGS = (REFERENCE_DIFFERS, NO_IMAGES, RECORDS_REPEATED)

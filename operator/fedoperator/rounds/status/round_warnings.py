@@ -6,7 +6,13 @@ from collections.abc import Iterator, Sequence
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import AggregationStats, RoundStatus
 from fedoperator.common.formatting import join_first
-from fedtrain.contract import NO_IMAGES, READING_VERSIONS, REFERENCE_DIFFERS
+from fedtrain.contract import (
+    MOST_EPOCHS,
+    NO_IMAGES,
+    READING_VERSIONS,
+    RECORDS_REPEATED,
+    REFERENCE_DIFFERS,
+)
 
 _MAX_NAMES = 5  # maximum number of participants that a warning names
 
@@ -44,6 +50,10 @@ def detect(status: RoundStatus) -> Iterator[tuple[str, str]]:
     if without_images := [p.name for p in accepted if p.reason == NO_IMAGES]:
         text = f"{_format_names(without_images)} trained without any image"
         yield NO_IMAGES, f"{text}; if they are in a column, name it in recipe.data.columns.images"
+    if repeating := _list_repeating(status):
+        text = f"{_format_names(repeating)} will train for more than {MOST_EPOCHS} epochs in all"
+        remedy = "use recipe.epochs in place of recipe.duration"
+        yield RECORDS_REPEATED, f"{text}, so the model may recite their records; {remedy}"
     if status.measured is not None and status.measured.older_trainers:
         yield _OLDER_TRAINER, _describe_older_trainers(status.measured)
     norms = status.measured.norms if status.measured is not None else None
@@ -68,7 +78,14 @@ def detect_new(status: RoundStatus, previous: RoundStatus) -> Iterator[tuple[str
     repeated = set(_NORM_BOUND_REASONS.intersection(dict(detect(previous))))
     if _get_older_trainers(status) <= _get_older_trainers(previous):
         repeated.add(_OLDER_TRAINER)
+    if set(_list_repeating(status)) <= set(_list_repeating(previous)):
+        repeated.add(RECORDS_REPEATED)
     return ((reason, message) for reason, message in detect(status) if reason not in repeated)
+
+
+def _list_repeating(status: RoundStatus) -> list[str]:
+    accepted = (p for p in status.participants if p.state == "Accepted")
+    return [p.name for p in accepted if p.reason == RECORDS_REPEATED]
 
 
 def _get_older_trainers(status: RoundStatus) -> set[str]:

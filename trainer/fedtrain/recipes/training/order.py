@@ -66,6 +66,18 @@ class Order:
         return None
 
 
+def project_excess(rnd: Round, settings: Settings, trained: Slice, available: int) -> str | None:
+    """Say if `duration` overtrains on the `available` records, at the speed of this round."""
+    if rnd.final or not settings.info.generates:
+        return None
+    # The position covers only the rounds since `first`, which without a scratch volume are none.
+    known_rounds = trained.number - trained.first
+    drawn = trained.start + trained.count * (settings.rounds - known_rounds)
+    if excess := describe_excess(drawn, available):
+        return f"at this speed, {excess}; use recipe.epochs in place of recipe.duration"
+    return None
+
+
 def save_slice(rnd: Round, trained: Slice) -> None:
     """Note what a round with `duration` has trained on, if there is a scratch volume."""
     task = get_task(rnd)

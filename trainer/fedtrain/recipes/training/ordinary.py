@@ -9,7 +9,7 @@ from typing import Any
 import torch
 from torch.nn.parallel import DistributedDataParallel
 
-from fedtrain.contract import HEAD_START_SHARE
+from fedtrain.contract import HEAD_START_SHARE, RECORDS_REPEATED
 from fedtrain.errors import DataError, TryAgain
 from fedtrain.models.sharding import to_local
 from fedtrain.participant.head_start import HeadStart
@@ -26,6 +26,7 @@ from fedtrain.recipes.training.batches import Batch, Records, RoundBatches
 from fedtrain.recipes.training.optimizer import create_optimizer, set_learning_rate
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.time_limit import TimeLimit
+from fedtrain.supervisor import task_warnings
 from fedtrain.supervisor.progress import tracker
 
 MAX_GRADIENT_NORM = 1.0
@@ -81,6 +82,7 @@ class OrdinaryLoop:
         self._objective.may_mix_rows = True
         self._wants_head_start = head_start
         self._fitted_tokens: int | None = None
+        self._has_told_excess = False
         self.optimizer = create_optimizer(self._recipe.model)
 
     def train_round(self, rnd: Round, records: Records, settings: Settings) -> order.Slice:
@@ -132,13 +134,24 @@ class OrdinaryLoop:
             share = f"{progress.skipped} of {progress.steps} steps"
             self._warn(f"{part} skipped {share}, because the gradient was not finite")
         if settings.seconds is not None and runner.ranks.rank == 0:
-            order.save_slice(rnd, replace(own, count=progress.steps * settings.batch_size))
+            trained = replace(own, count=progress.steps * settings.batch_size)
+            order.save_slice(rnd, trained)
+            self._report_excess(order.project_excess(rnd, settings, trained, len(records)))
         samples = progress.tokens if rnd.unit == "Tokens" else len(records)
         metrics = {"loss": progress.losses / taken}
         rnd.submit(samples=samples, steps=taken, metrics=metrics)
         if ahead is not None and goes_ahead and rnd.number < settings.rounds:
             self._take_head_start(rnd, records, settings, ahead)
         return own
+
+    def _report_excess(self, excess: str | None) -> None:
+        """The coordinator gets a fixed reason in each round, and the owner the epochs only once."""
+        if excess is None or self._recipe.context.is_private:
+            return
+        task_warnings.leave(RECORDS_REPEATED)
+        if not self._has_told_excess:
+            self._has_told_excess = True
+            self._warn(excess)
 
     def _take_head_start(
         self, rnd: Round, records: Records, settings: Settings, ahead: HeadStart
