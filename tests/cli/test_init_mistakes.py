@@ -39,7 +39,7 @@ def test_a_header_that_is_read_as_a_record_gets_a_warning(init, header, is_recor
 @pytest.mark.parametrize(
     "flags",
     [
-        ("--template=text={q} {A}", "--label=a"),
+        ("--template=text={q} {a}", "--label=A"),
         ("--template=prompt={q} {a}", "--completion=a"),
         ("--template=prompt={q} {a}", "--template=completion=It is {a}."),
     ],

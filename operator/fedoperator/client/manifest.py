@@ -19,6 +19,7 @@ from fedoperator.api import (
     score_warnings,
     site,
     strategy_warning,
+    template_warning,
 )
 from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import resources, validate
@@ -251,6 +252,7 @@ def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> 
 def list_spec_warnings(spec: TrainingSpec) -> list[str]:
     """The warnings that both `validate` and `apply` print."""
     warnings = [
+        template_warning.find_warning(spec),
         strategy_warning.find_warning(spec),
         accelerator_warning.find_warning(spec),
         *direction.list_warnings(spec),

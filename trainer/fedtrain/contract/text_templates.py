@@ -16,6 +16,8 @@ __all__ = [
     "TEMPLATE_ROLES",
     "TextTemplate",
     "check_templates",
+    "find_revealed_answer",
+    "has_several_fields",
     "is_placeholder_name",
     "list_column_roles",
     "list_placeholders",
@@ -82,6 +84,30 @@ def list_placeholders(templates: Mapping[str, str]) -> list[str]:
     """Each placeholder of the templates once, beginning with those of the prompt."""
     parsed = (TextTemplate.parse(templates[role]) for role in TEMPLATE_ROLES if role in templates)
     return list(dict.fromkeys(name for one in parsed for name in one.placeholders))
+
+
+def has_several_fields(templates: Mapping[str, str]) -> bool:
+    """Whether any template can have an empty field without being empty as a whole."""
+    return any(len(set(TextTemplate.parse(text).placeholders)) > 1 for text in templates.values())
+
+
+def find_revealed_answer(
+    templates: Mapping[str, str], columns: Mapping[str, str], answer_role: str
+) -> str | None:
+    """The placeholder from which a model could copy its whole `label` or `completion`, if any."""
+    input_role = "text" if answer_role == "label" else "prompt"
+    if input_role not in templates:
+        return None
+    shown = TextTemplate.parse(templates[input_role]).placeholders
+    if answer_role in templates:
+        answers = TextTemplate.parse(templates[answer_role]).placeholders
+        return answers[0] if set(map(_fold, answers)) <= set(map(_fold, shown)) else None
+    answer = _fold(columns.get(answer_role, answer_role))  # By default, a role names its column.
+    return next((name for name in shown if f"{answer}.".startswith(f"{_fold(name)}.")), None)
+
+
+def _fold(name: str) -> str:
+    return " ".join(name.casefold().replace("_", " ").replace("-", " ").split())
 
 
 def list_column_roles(info: RecipeInfo, templated: Collection[str]) -> list[str]:

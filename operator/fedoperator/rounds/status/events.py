@@ -9,6 +9,7 @@ from fedoperator.api import (
     rank_warnings,
     score_warnings,
     strategy_warning,
+    template_warning,
 )
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
@@ -114,6 +115,8 @@ def _spec_events(spec: TrainingSpec) -> Iterator[Event]:
         yield Event(reason=rank_warnings.REASON, message=text, warning=True)
     for text in score_warnings.find_warnings(spec):
         yield Event(reason=score_warnings.REASON, message=text, warning=True)
+    if revealed := template_warning.find_warning(spec):
+        yield Event(reason=template_warning.REASON, message=revealed, warning=True)
     if unusable := strategy_warning.find_warning(spec):
         yield Event(reason=strategy_warning.REASON, message=unusable, warning=True)
     if excess := fine_tuning_warnings.warn_of_many_epochs(spec):

@@ -19,7 +19,7 @@ from fedoperator.client import manifest
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedtrain.common import installation
-from fedtrain.contract import RECIPES, check_templates, list_placeholders, splitting
+from fedtrain.contract import RECIPES, check_templates, find_revealed_answer, splitting
 from fedtrain.contract.splitting import (
     Preview,
     PreviewRequest,
@@ -139,24 +139,12 @@ def _read_templates(options: argparse.Namespace, columns: dict[str, str]) -> dic
         check_templates(info, templates, [*columns, *(["context"] if options.context else [])])
     except ValueError as error:
         raise UsageError(f"--template: {error}") from None
-    if not options.plain_text:
-        _refuse_revealed_answer(templates, columns)
+    input_role, answer_role = ("text", "label") if "text" in templates else ("prompt", "completion")
+    revealed = find_revealed_answer(templates, columns, answer_role)
+    if revealed and not options.plain_text:
+        remedy = f"remove {{{revealed}}} from the {input_role}"
+        raise UsageError(f"--template: the model would be given the answer; {remedy}")
     return templates
-
-
-def _refuse_revealed_answer(templates: dict[str, str], columns: dict[str, str]) -> None:
-    """A model that can copy the whole answer from its input scores perfectly, but is useless."""
-    inputs = {role: text for role, text in templates.items() if role != "completion"}
-    shown = {name.strip().casefold() for name in list_placeholders(inputs)}
-    answer_role = "label" if "text" in templates else "completion"
-    answers = [columns.get(answer_role, answer_role)]  # Without its flag, a role names its column.
-    if "completion" in templates:
-        answers = list_placeholders({"completion": templates["completion"]})
-    if answers and all(name.strip().casefold() in shown for name in answers):
-        raise UsageError(
-            f"--template: the model would be given the answer; remove {{{answers[0]}}} from the "
-            f"{next(iter(inputs))}"
-        )
 
 
 def _check_layout_flags(options: argparse.Namespace) -> None:
