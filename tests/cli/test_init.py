@@ -262,7 +262,7 @@ def test_conversations_need_no_flag_and_keep_their_turns(init):
         ((*COLUMNS, "--epsilon", "3"), "--person"),
         ((*COLUMNS, "--model", "no model"), "model.base"),
         ((*COLUMNS, "--prompt", "branch"), "do not go together"),
-        ((), "--text and --label"),
+        ((), "--text COLUMN --label COLUMN"),
     ],
 )
 def test_a_refusal_names_the_cause_and_leaves_nothing(init, flags, cause):

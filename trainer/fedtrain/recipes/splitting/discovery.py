@@ -17,7 +17,6 @@ from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import LeftOut, Location, Record, UnusableRecord
 from fedtrain.recipes.splitting import images
 from fedtrain.recipes.splitting.readers import (
-    IMAGE_FLAGS,
     ColumnMissingError,
     ContentReader,
     open_reader,
@@ -32,10 +31,6 @@ FEW_LABELS = 20
 """More labels than these need two records each on average, or they are texts or ids."""
 UNNAMED_KIND = "entity"
 """The label of entities whose tags are only B and I."""
-_FLAGS = (
-    "name your columns with --text and --label, --prompt and --completion, or --text and --spans, "
-    f"or add --plain-text to learn the texts themselves; {IMAGE_FLAGS}"
-)
 
 
 class SplitError(Exception):
@@ -99,7 +94,7 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
         return plain
     if _has_captions(options, path):
         return _open_image_reader(options)
-    raise UnknownColumnsError(f"{missing[0]}; {_FLAGS}")
+    raise UnknownColumnsError(missing[0])
 
 
 def find_images(reader: ContentReader, request: SplitRequest, notes: list[str]) -> ContentReader:
@@ -162,7 +157,7 @@ def _check_label_column(reader: ContentReader, path: Path) -> None:
     try:
         list(itertools.islice(reader.list_records(path, []), SAMPLE))
     except ColumnMissingError as error:
-        raise UnknownColumnsError(f"{error}; {_FLAGS}") from None
+        raise UnknownColumnsError(str(error)) from None
 
 
 def _has_only_text(reader: ContentReader, path: Path) -> bool:

@@ -13,6 +13,10 @@ Table = Mapping[str, Sequence[object]]
 """The first values of each column."""
 
 _ANSWERS = ("final decision", "label desc", "answer idx", *LABEL_NAMES, "answers")
+_PLAIN_ANSWERS = (
+    *("label", "labels", "target", "answer", "answers", "response", "completion", "output"),
+)
+"""Unlike `category` or `diagnosis`, these names say that a column is what a model should learn."""
 _QUESTIONS = (
     *("prompt", "instruction", "question", "query", "query text", "text", "sentence", "text1"),
     *("sentence1", "question1", "premise", "content", "input"),
@@ -40,14 +44,14 @@ def has_labels(values: Sequence[object]) -> bool:
     return 0 < 5 * len(set(filled)) <= len(filled)
 
 
-def find_longest(table: Table, names: Iterable[str]) -> str | None:
+def _find_longest(table: Table, names: Iterable[str]) -> str | None:
     """The one of these columns that has the most text."""
     sizes = {name: sum(len(one) for one in table[name] if isinstance(one, str)) for name in names}
     return max(sizes, key=sizes.__getitem__, default=None)
 
 
 def guess_roles(table: Table) -> Iterator[Roles]:
-    """The likelier guess first, or none if no column looks like an answer."""
+    """The likelier guess first, or none unless exactly one column could be the answer."""
     names = {normalize_name(name): name for name in table}
 
     def find(usual: Iterable[str]) -> list[str]:
@@ -56,14 +60,17 @@ def guess_roles(table: Table) -> Iterator[Roles]:
     free = find(one for one in names if not (_ID.fullmatch(one) or PERSON_ID.fullmatch(one)))
     answers = find(_ANSWERS)
     unclaimed = [name for name in free if name not in answers]
-    question = next(iter(find(_QUESTIONS)), None) or find_longest(table, unclaimed)
+    question = next(iter(find(_QUESTIONS)), None) or _find_longest(table, unclaimed)
     context = [name for name in find((*_PARTS, *_CHOICES)) if name != question]
     others = [name for name in free if name not in (question, *context)]
-    if not answers:
-        answers = [name for name in others if len(others) == 1 or has_labels(table[name])]
-    if question is None or not answers:
+    if not find(_PLAIN_ANSWERS):
+        answers = list(dict.fromkeys([*answers, *others]))
+    if question is None or len(answers) != 1:
         return
-    answer = answers[0]
+    (answer,) = answers
+    is_named = bool(find((*_QUESTIONS, *_ANSWERS)))
+    if not is_named and (has_labels(table[question]) or not has_labels(table[answer])):
+        return  # Either of the two could be the answer to the other.
     letters = find(itertools.takewhile(names.__contains__, string.ascii_lowercase))
     letters = [name for name in letters if name not in (question, answer)]
     is_choice = len(letters) > 1 or bool(find(_CHOICES))

@@ -19,6 +19,7 @@ from fedtrain.recipes.data.formats import Layout, get_format
 from fedtrain.recipes.data.json_layout import WRAPPER_KEYS
 from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord
 from fedtrain.recipes.splitting import json_tree, layouts, roles, separated
+from fedtrain.recipes.splitting.column_table import tabulate_columns
 from fedtrain.recipes.splitting.discovery import SAMPLE, SplitError, UnknownColumnsError
 from fedtrain.recipes.splitting.nested import KEY_COLUMN
 from fedtrain.recipes.splitting.readers import ColumnMissingError, NamingColumns
@@ -27,6 +28,12 @@ _SEPARATORS = ("\t", "_!_", "|||", "@", "|", ";", ",")
 _LARGEST_SEARCHED = 100_000_000
 """The most bytes of JSON that are loaded only to look for nested lists."""
 _NO_NAME = re.compile(r".{40}|.*[.!?。！？]$")
+_CHOICES = """Name the columns that the model should read and answer:
+  --text COLUMN --label COLUMN          to classify texts
+  --prompt COLUMN --completion COLUMN   to write answers
+  --text COLUMN --spans COLUMN          to find entities
+  --images COLUMN --completion COLUMN   to describe images
+  --text COLUMN --plain-text            to learn the texts themselves"""
 
 
 def add_advice(
@@ -44,15 +51,24 @@ def add_advice(
         # A record with known columns may have a list too, which then only belongs to it.
         shapes.insert(0 if _has_known_columns(request) else len(shapes), request)
     lines = [str(error)]
+    choices = [_CHOICES] if isinstance(error, UnknownColumnsError) else []
+    shown: roles.Table = {}
     for shaped in shapes:
         table = _sample_table(shaped)
         if table and shaped is not request:
             lines[1:] = [_describe_layout(shaped, table)]
+            shown = table
+        elif choices:
+            shown = shown or table
         for guess in _guess_columns(shaped, table):
             flags = _list_flags(request, guess)
             if flags and "".join(flags).isprintable() and works(guess):
-                return SplitError(lines[0] if shaped is request else lines[-1], flags)
-    return SplitError("\n".join(lines))
+                if shaped is not request:
+                    return SplitError(lines[-1], flags)
+                return SplitError("\n".join([lines[0], *choices]), flags)
+    if choices:  # With another layout, the error itself lists values as if they were columns.
+        lines = lines[-1:]
+    return SplitError("\n".join([*lines, *tabulate_columns(shown), *choices]))
 
 
 def _has_known_columns(request: SplitRequest) -> bool:
@@ -64,7 +80,10 @@ def _describe_layout(shaped: SplitRequest, table: roles.Table) -> str:
     if shaped.each:
         found = f"nested lists, and with --each {shlex.quote(shaped.each)}, the columns {columns}"
     elif shaped.header:
-        found = f"{len(table)} columns but no header, so name them with --header"
+        names = shlex.quote(",".join(shaped.header))
+        if shaped.separator:
+            names += f" --separator {shlex.quote(shaped.separator)}"
+        found = f"{len(table)} columns but no header, so add --header {names}"
     else:
         found = f"the columns {columns}, which need --separator"
     return f"{name} seems to have {found}."
@@ -124,15 +143,11 @@ def _has_header(rows: Sequence[Sequence[str]], request: SplitRequest) -> bool:
 
 
 def _name_columns(rows: Sequence[Sequence[str]], request: SplitRequest) -> list[str]:
-    table = {f"column{at}": cells for at, cells in enumerate(zip(*rows, strict=True), 1)}
-    labeled = [name for name in table if roles.has_labels(table[name])]
-    found: dict[str | None, str] = {}
-    if labeled:
-        text = roles.find_longest(table, (name for name in table if name not in labeled))
-        found = {text: "text", roles.find_longest(table, labeled): "label"}
-    elif len(table) == 2:
-        found = dict(zip(table, ("prompt", "completion"), strict=True))
-    names = (found.get(name, name) for name in table)
+    """Only a text beside a label gets its roles, since any further column could be the answer."""
+    labeled = [roles.has_labels(cells) for cells in zip(*rows, strict=True)]
+    if sorted(labeled) != [False, True]:
+        return [f"column{at}" for at, _ in enumerate(labeled, 1)]
+    names = ["label" if is_label else "text" for is_label in labeled]
     return [request.columns.get(name, name) for name in names]
 
 
