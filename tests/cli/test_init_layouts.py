@@ -217,6 +217,40 @@ def test_without_a_command_that_works_the_columns_are_still_listed(init):
     assert "fedtrain init" not in printed
 
 
+AMBIGUOUS = {
+    "pairs.csv": ("column4", phrases("7,{text},Is it so?,{label}")),
+    "wards.csv": ("urgency", "note,specialty,urgency\n" + phrases("{text},heart,{label}")),
+    "terms.jsonl": ("code", lines(lambda n: {"terms": f"long {n}", "gist": n, "code": n % 2})),
+    "dolly.csv": ("category", "question,response,category\n" + phrases("{text},so,{label}")),
+}
+
+
+@pytest.mark.parametrize("name", AMBIGUOUS)
+def test_columns_that_could_each_be_the_answer_are_shown_instead_of_a_guess(init, name):
+    column, content = AMBIGUOUS[name]
+    printed = init(write(name, content), code=1)
+    assert "fedtrain init" not in printed
+    assert re.search(rf"(?m)^  {column} +2 in 30  (up|0)$", printed)
+    assert ("--header column1,column2,column3,column4" in printed) == (name == "pairs.csv")
+
+
+def test_the_direction_of_two_texts_is_not_guessed_and_their_table_is_short_and_printable(init):
+    text = lines(lambda n: {"en": f"\x1b[2J\n{n}" + "long " * 99, "de": f"kurz {n}"})
+    printed = init(write("a.jsonl", text), code=1)
+    assert "fedtrain init" not in printed
+    assert "\x1b" not in printed
+    assert 0 < printed.count("long") < 10
+
+
+def test_each_written_file_names_a_field_that_few_records_have(init):
+    text = lines(lambda n: {"q": f"{n}?", "options": ["a", "b"][: 1 + (n == 9)], "a": f"so {n}"})
+    flags = ("--template=prompt={q} {options.1}", "--completion=a", "--participants=1")
+    init(write("a.jsonl", text), *flags)
+    assert len(read_records()) == 30
+    for path in Path("data").glob("*/*.jsonl"):
+        assert "Left out" not in init(str(path), *flags, f"--out={path.stem}")
+
+
 def test_named_columns_are_looked_for_in_nested_lists(init):
     printed = init(write("a.json", articles()), *QUESTIONS[1:], "--context=context", code=1)
     assert printed.endswith("--context=context --each data.paragraphs.qas\n")

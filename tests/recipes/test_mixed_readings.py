@@ -82,6 +82,14 @@ def test_a_context_needs_a_version_that_reads_objects(tmp_path, monkeypatch):
     assert contract.find_lowest_reading(file.read_text()) == 6
 
 
+@pytest.mark.parametrize(("prompt", "lowest"), [("Note: {a}", 4), ("{a} {b}", 7)])
+def test_only_several_fields_need_a_version_that_fills_gaps(tmp_path, monkeypatch, prompt, lowest):
+    site = Site(tmp_path, monkeypatch)
+    site.begin(*contract.RECIPE_OPTIONS["templates"].write({"prompt": prompt}))
+    file = site.exchange.root / site.exchange.model.path / contract.SCHEMA_FILE
+    assert contract.find_lowest_reading(file.read_text()) == lowest
+
+
 def test_equal_versions_cause_no_warning(site, capfd):
     site.run(task := site.task(steps=1))
     assert "later version" not in "".join(capfd.readouterr())

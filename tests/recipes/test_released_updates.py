@@ -10,12 +10,21 @@ from dataclasses import replace
 import pytest
 
 from devcluster import simulated_gpu
-from fedtrain.contract import BASE_ENV, DATA_ENV, ROOT_ENV, SCRATCH_ENV, TASK_ENV, encode_task
+from fedtrain.contract import (
+    BASE_ENV,
+    DATA_ENV,
+    RECIPE_OPTIONS,
+    ROOT_ENV,
+    SCRATCH_ENV,
+    TASK_ENV,
+    encode_task,
+)
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from tests.support.participant.exchange import TORCHRUN, TRAINER, inherited_environment
 from tests.support.privacy.hospital import BUDGET
 from tests.support.recipes import run_jobs, tagging
 from tests.support.recipes.classifier import LABELS, ClassifierSite
+from tests.support.recipes.record_files import write_records
 from tests.support.recipes.sft import Site
 from tests.support.releases import RELEASES, unpack_release
 
@@ -26,6 +35,7 @@ WORDS = {
     "classifier": (),
     "frozen": ("--freeze-base", "--multi-label"),
     "tagger": (),
+    "gaps": ("--lora", *RECIPE_OPTIONS["templates"].write({"prompt": "{note} {visit.allergy}"})),
 }
 
 
@@ -42,6 +52,14 @@ def begin_site(name, folder, patch):
         tagging.save_base(site.base)
         for split in ("train", "test"):
             tagging.write_notes(site.data / f"{split}.jsonl", tagging.make_notes(7))
+    if name == "gaps":
+        visits = [None, {"allergy": None}, *[{"allergy": "w7"}] * 18]
+        for split in ("train", "test"):
+            records = [
+                {"note": f"w{5 + at % 10} w{5 + at // 10}", "visit": visit, "completion": "w9"}
+                for at, visit in enumerate(visits)
+            ]
+            write_records(site.data / f"{split}.jsonl", records)
     site.begin(*words)
     return site
 
@@ -73,6 +91,8 @@ def test_updates_and_scores_are_identical(tmp_path, ranks, gpus, commit, reading
     sites = {}
     environment = simulated_gpu.build_environment() if gpus else inherited_environment()
     for name in ["sft"] if gpus else WORDS:
+        if name == "gaps" and reading < 6:  # These releases have no templates.
+            continue
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("fedtrain.contract.history.READING", reading)
             sites[name] = begin_site(name, tmp_path / name, patch)

@@ -1,14 +1,13 @@
 """A template makes one text of several fields, alike in all formats and wherever it is used."""
 
 import contextlib
-import csv
 import io
 import json
+import math
 import re
 import subprocess
 from dataclasses import replace
 
-import openpyxl
 import pyarrow
 import pyarrow.parquet
 import pytest
@@ -26,6 +25,7 @@ from fedtrain.recipes.prediction.predictor import Predictor
 from fedtrain.recipes.splitting.readers import open_reader
 from tests.support.privacy.hospital import BUDGET
 from tests.support.recipes.prediction import publish
+from tests.support.recipes.record_files import write_records as write
 from tests.support.recipes.records import decode, load, make_tokenizer
 from tests.support.recipes.sft import SIZES, Site
 from tests.support.recipes.sites import Sites
@@ -41,25 +41,6 @@ RECORDS = [
 ]
 TEXTS = ["{options}?\nA. rest\nB_1. 7\nA<eos>", "Why?\na. salt\na<eos>"]
 WORDS = RECIPE_OPTIONS["templates"].write(EXAM)
-
-
-def write(path, records):
-    rows = [list(records[0]), *(list(map(str, one.values())) for one in records)]
-    if path.suffix == ".parquet":
-        pyarrow.parquet.write_table(pyarrow.Table.from_pylist(records), path)
-    elif path.suffix == ".xlsx":
-        book = openpyxl.Workbook()
-        for row in rows:
-            book.active.append(row)
-        book.save(path)
-    elif path.suffix == ".csv":
-        with path.open("w", newline="") as file:
-            csv.writer(file).writerows(rows)
-    elif path.suffix == ".json":
-        path.write_text(json.dumps({"data": records}))
-    else:
-        path.write_text("\n".join(map(json.dumps, records)))
-    return path
 
 
 def note_cases(monkeypatch, asked):
@@ -145,10 +126,11 @@ def test_a_template_neither_learns_a_bad_answer_nor_exceeds_the_size_of_a_record
 @pytest.mark.promise
 @pytest.mark.parametrize("name", ["ward.csv", "ward.jsonl", "ward.parquet"])
 @pytest.mark.parametrize("record", [{"Erika": "x", "b": "y"}, {"a": {"Erika": "x"}, "b": "y"}])
-def test_only_the_owner_learns_where_a_field_is_missing(tmp_path, capsys, name, record):
+@pytest.mark.parametrize("text", ["{a.text}", "{b} {a.text}"])
+def test_only_the_owner_learns_where_a_field_is_missing(tmp_path, capsys, name, record, text):
     for is_owner in (False, True):
         with pytest.raises(DataError) as raised:
-            read(write(tmp_path / name, [record]), {"text": "{a.text}"}, for_owner=is_owner)
+            read(write(tmp_path / name, [record]), {"text": text}, for_owner=is_owner)
         shown = capsys.readouterr().err + str(raised.value)
         assert ("Erika" in shown, name in shown) == (is_owner, is_owner)
 
@@ -192,20 +174,45 @@ def test_an_older_training_still_skips_an_object_as_context(
     assert count in "".join(capfd.readouterr())
 
 
+@pytest.mark.parametrize(("reading", "count"), [(6, "skipped 2"), (7, "skipped 0")])
+def test_an_older_training_still_skips_an_empty_field(tmp_path, monkeypatch, capfd, reading, count):
+    monkeypatch.setattr("fedtrain.contract.history.READING", reading)
+    site = Site(tmp_path, monkeypatch)
+    site.begin(*RECIPE_OPTIONS["templates"].write({"prompt": "{a} {b}"}))
+    bare = {"a": "w5", "completion": "w6"}
+    write(site.data / "test.jsonl", [bare, bare | {"b": None}, *[bare | {"b": "w7"}] * 18])
+    site.run(site.exchange.evaluate())
+    assert count in "".join(capfd.readouterr())
+
+
+@pytest.mark.promise
+def test_with_a_budget_only_the_owner_hears_of_a_field_that_no_record_has(
+    tmp_path, monkeypatch, capfd
+):
+    site = Site(tmp_path, monkeypatch)
+    words = RECIPE_OPTIONS["templates"].write({"prompt": "{a} {allergy}"})
+    site.begin("--lora", "--one-record-per-patient", *words)
+    write(site.data / "test.jsonl", [{"a": "w5", "completion": "w6"}])
+    site.run(replace(site.exchange.evaluate(), budget=BUDGET))
+    assert "allergy" not in "".join(capfd.readouterr())
+    (local,) = site.federation.scratch.rglob("data.log")
+    assert "no record has the field {allergy}" in local.read_text()
+
+
 @pytest.mark.parametrize("templates", [{}, {"text": "```'{text}\"\\\n{{{b}}}{c}{d}"}])
 def test_the_card_joins_the_fields_as_the_recipe_does(tmp_path, templates):
     record = {
         "text": "x",
         "b": {"A": 0, "B": None, "C": True, "D": " "},
-        "c": ["y", "", 2],
-        "d": "",
+        "c": ["y", "", 2, math.nan],
+        "d": None,
     }
     context = () if templates else ("b", "c", "d")
     words = [f"--column=context={name}" for name in context]
     words += RECIPE_OPTIONS["templates"].write(templates)
     (tmp_path / RECIPE_FILE).write_text(json.dumps({"arguments": words}))
     *start, last = card_input.define_text(describe_export(tmp_path))
-    exec("\n".join([*start, f"record = {record}", last]), names := {})
+    exec("\n".join([*start, f"record = {record}", last]), names := {"nan": math.nan})
     assert "`" not in last
     assert "A. 0\nC. true" in names["text"]
     path = write(tmp_path / "a.jsonl", [record])
@@ -231,9 +238,10 @@ def test_a_trial_and_predict_fill_the_templates(tmp_path, monkeypatch, predict):
     predict(site.out, site.data / "test.jsonl")
     assert '"Frage"' in predict(site.out, file, code=1).err
     assert "more.0" in predict(site.out, file, "--column=x=Frage", code=1).err
-    assert "more has 0 items" in predict(site.out, file, "--column=q=Frage").out
+    predict(site.out, file, "--column=q=Frage")
     assert templates["prompt"] in predict(site.out, file, "--text=Frage", "--label=truth").err
-    assert asked == [("w9 w5 w6", "w7"), ("w9 w5 w6", None), ("w5", "w8"), ("w5", "w8")]
+    assert asked[:3] == [("w9 w5 w6", "w7"), ("w9 w5 w6", None), ("w9 w5 ", None)]
+    assert asked[3:] == [("w5", "w8")] * 2
 
 
 def test_a_question_fills_the_only_placeholder(tmp_path, monkeypatch, predict):

@@ -14,7 +14,8 @@ _SHOW = r"""def show(value, between="\n"):
     if isinstance(value, list):
         return between.join(filter(None, map(show, value)))
     text = str(value).lower() if isinstance(value, bool) else str(value)
-    return "" if value is None or text.isspace() else text
+    is_null = value is None or (isinstance(value, float) and text == "nan")
+    return "" if is_null or text.isspace() else text
 """
 _JOIN_CONTEXT = r'text = "\n\n".join(filter(None, (show(one, "\n\n") for one in record.values())))'
 
@@ -57,5 +58,5 @@ def _find_template(export: Export) -> TextTemplate | None:
 def _define_record(names: Iterable[str]) -> list[str]:
     examples = {write_literal(name): write_literal(f"Your {name}") for name in names}
     entries = ", ".join(f"{name}: {example}" for name, example in examples.items())
-    comment = "# Join the fields as the training did. Each may be a text, a list or a dict."
+    comment = "# Join the fields as the training did. Each may be a text, a list, a dict or None."
     return ["", _SHOW, comment, f"record = {{{entries}}}"]

@@ -36,10 +36,10 @@ GUARANTEE_VERSION = "fedtrain 0.4.0 or later"
 WITHOUT_NOISE_KEY = "withoutNoise"
 """True in the result of a task that has copied a model which was once trained without noise."""
 
-READING = 6
+READING = 7
 """The version of the rules by which recipes read, order, batch and answer records and compute a
 step, which an initial model states."""
-READING_VERSIONS = {2: "0.4.0", 3: "0.5.0", 4: "0.6.0", 5: "0.7.0", 6: "0.8.0"}
+READING_VERSIONS = {2: "0.4.0", 3: "0.5.0", 4: "0.6.0", 5: "0.7.0", 6: "0.8.0", 7: "0.9.0"}
 """The first version with each reading. Earlier ones state none, which counts as 1."""
 THREADS_READING = 6
 """The first `READING` whose recipes use several threads, which changes the order of their sums."""

@@ -15,6 +15,7 @@ from typing import Any
 from fedtrain.contract import normalize_label
 from fedtrain.recipes.data.columns import Columns, normalize_name
 from fedtrain.recipes.data.formats import Layout, get_format
+from fedtrain.recipes.data.parquet_columns import list_columns
 from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.data.record_types import LeftOut, Location, Record, UnusableRecord
 from fedtrain.recipes.data.remedies import warn
@@ -70,10 +71,13 @@ class ClassLabels:
         with importlib.import_module("pyarrow.parquet").ParquetFile(self._path) as file:
             schema = file.schema_arrow
         features = _parse_features(schema.metadata or {})
-        for role, at in self._columns.locate(schema.names, self._location).items():
+        found = list_columns(schema, self._columns)
+        header = [column.name for column in found]
+        for role, at in self._columns.locate(header, self._location).items():
             if role in self._reader.truth_roles or role in self._columns.placeholder_roles:
-                field = schema.field(at)
-                for keys, names in _find_names(features.get(field.name), field.type, ()):
+                column = found[at]
+                feature = _find_feature(features, column.keys)
+                for keys, names in _find_names(feature, column.stored, ()):
                     yield role, keys, names
 
     def _choose_words(self, role: str, names: Sequence[str], notes: list[str]) -> dict[str, str]:
@@ -125,6 +129,14 @@ def _parse_features(metadata: Mapping[bytes, bytes]) -> Mapping[str, object]:
     except (KeyError, TypeError, ValueError, RecursionError):
         return {}  # Another program wrote the file, so its numbers have no names.
     return features if isinstance(features, dict) else {}
+
+
+def _find_feature(feature: object, keys: Sequence[str]) -> object:
+    for key in keys:
+        if isinstance(feature, dict) and feature.get("_type") == "Sequence":
+            feature = feature.get("feature")  # `datasets` stores it as a struct of lists.
+        feature = feature.get(key) if isinstance(feature, dict) else None
+    return feature
 
 
 def _find_names(feature: object, stored: Any, keys: Keys) -> Iterator[tuple[Keys, list[str]]]:

@@ -67,7 +67,10 @@ class ColumnReport:
         if (roles, record.names) == self._last:
             return
         self._last = roles, record.names
-        shape = self.shapes.setdefault(roles, ShapeColumns())
+        listed = roles
+        if self._columns.fills_gaps:  # Records have one shape, whichever fields they leave out.
+            listed = tuple(dict.fromkeys([*self._columns.placeholder_roles, *roles]))
+        shape = self.shapes.setdefault(listed, ShapeColumns())
         wanted = {role: normalize_name(self._columns.name(role)) for role in roles}
         present = {normalize_name(name): name for name in record.names}
         shape.used.update(role for role, name in wanted.items() if name in present)

@@ -5,10 +5,15 @@ import unicodedata
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from fedtrain.contract import TextTemplate, list_placeholders
+from fedtrain.contract import TextTemplate, has_several_fields, list_placeholders
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.decoding import decode_value
-from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, MAX_TEXT_CHARACTERS, Location
+from fedtrain.recipes.data.record_types import (
+    MAX_RECORD_CHARACTERS,
+    MAX_TEXT_CHARACTERS,
+    Location,
+    MissingField,
+)
 
 Shape = tuple[Sequence[str], Sequence[str]]
 """The roles of the columns that a record needs, and of those that it may have."""
@@ -108,8 +113,8 @@ class Columns:
     Args:
         flatten: See `Reader.flatten`.
         context: The names of the columns that get the roles `context 1`, `context 2` and so on.
-        templates, prints_objects: See `DataOptions`. The columns of placeholders get roles such
-            as `{question}`, from which `compose_texts` makes the values of the templates' roles.
+        templates, prints_objects, fills_gaps: See `DataOptions`. The columns of placeholders get
+            roles such as `{question}`, from which `compose_texts` makes the templates' texts.
         unread: See `Reader.unread_formats`.
         whole_rows: Whether the readers also keep all other columns, in `Record.whole`.
         has_long_texts: See `Reader.has_long_texts`.
@@ -125,6 +130,7 @@ class Columns:
         *,
         templates: Mapping[str, str] | None = None,
         prints_objects: bool = True,
+        fills_gaps: bool = True,
         unread: str = "",
         whole_rows: bool = False,
         has_long_texts: bool = False,
@@ -139,10 +145,13 @@ class Columns:
         """The keys within a Parquet cell whose bytes are an image instead of text."""
         self._may_be_absent = [*self.context_roles, *named_images]
         self._further = [*self._may_be_absent, *({"patient"} & set(mapping))]
-        self._paths = [normalize_name(name) for name in self._mapping.values() if "." in name]
+        self.dotted_names = [normalize_name(name) for name in self._mapping.values() if "." in name]
         templates, self.prints_objects = templates or {}, prints_objects
         self.templates = {role: TextTemplate.parse(text) for role, text in templates.items()}
         self.placeholders = {name: Placeholder(name) for name in list_placeholders(templates)}
+        self.fills_gaps = fills_gaps and has_several_fields(templates)
+        self.expected_fields = list(self.placeholders.values()) if self.fills_gaps else []
+        """Those that some record of each file must have, since a typo would pass for a gap."""
         sources = (source for one in self.placeholders.values() for source in one.sources)
         names = {source.role: source.name for source in sources}
         self._mapping |= names
@@ -192,21 +201,43 @@ class Columns:
 
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
         """Return a JSON record's columns, in which a name such as `data.text` is a nested one."""
-        return self._flatten(self._unnest(record, "") if self._paths else record)
+        return self._flatten(self._unnest(record, "") if self.dotted_names else record)
 
     def _unnest(self, record: dict[str, object], prefix: str) -> dict[str, object]:
         flat: dict[str, object] = {}
         for key, value in record.items():
             name = prefix + key
-            if isinstance(value, dict) and any(p.startswith(f"{name}.") for p in self._paths):
+            if isinstance(value, dict) and any(p.startswith(f"{name}.") for p in self.dotted_names):
                 flat |= self._unnest(value, f"{name}.")
-            else:
-                flat[name] = value
+                if not self.is_printed_whole(name):
+                    continue
+            flat[name] = value
         return flat
+
+    def is_printed_whole(self, column: str) -> bool:
+        """Whether an object must stay beside its unnested members, or it would pass for a gap."""
+        fields = self.placeholders.values()
+        return self.fills_gaps and any(one.sources[0].column == column for one in fields)
 
     def match_keys(self, record: Mapping[str, object]) -> dict[str, str] | None:
         """Like `match`, for a JSON record, which may leave out an empty context or its images."""
         return self.match([*record, *map(self.name, self._may_be_absent)])
+
+    def match_with_gaps(self, record: Mapping[str, object]) -> dict[str, str] | None:
+        """Like `match_keys`, but the record may also leave out some fields of the templates."""
+        found = self.match_keys(record)
+        if found is not None or not self.fills_gaps:
+            return found
+        fields = self.name_fields(record).values()
+        if record.keys().isdisjoint(fields):
+            return None
+        return self._match_shape([*record, *fields, *map(self.name, self._may_be_absent)])
+
+    def name_fields(self, record: Mapping[str, object]) -> dict[str, str]:
+        """The role and key of each placeholder in a JSON record, also of those that it lacks."""
+        fields = self.placeholders.values()
+        sources = (one.find_source(record) or one.sources[0] for one in fields)
+        return {source.role: source.column for source in sources}
 
     def is_export(self, names: Sequence[str]) -> bool:
         """Whether a header is that of an annotation tool, so that its rows need `pick_row`."""
@@ -225,6 +256,9 @@ class Columns:
 
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         """Return the folded name for each role of the shape that `names` have, or None."""
+        return self._match_shape(names)
+
+    def _match_shape(self, names: Sequence[str]) -> dict[str, str] | None:
         row = _make_empty_row(names)
         present = {*row, *self._flatten(row)}
         for required, optional in self._shapes:
@@ -301,6 +335,10 @@ class Columns:
         if self._unread:
             remedy += f". These formats need converting: {self._unread}"
         return DataError("ColumnMissing", f"{location}: expected {self.describe()}; {remedy}")
+
+    def missing_member_error(self, location: Location, problem: MissingField) -> DataError:
+        """No record has a nested field. This quotes the file, so only its owner may see it."""
+        return DataError("ColumnMissing", f"{location}: each record {problem.detail}")
 
 
 class RememberingColumns(Columns):

@@ -2,12 +2,10 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from fedtrain.recipes.data.column_report import describe_fields
-from fedtrain.recipes.data.columns import CONTEXT_FOLLOWS, Columns, Placeholder, spell_key
+from fedtrain.recipes.data.columns import CONTEXT_FOLLOWS, Columns, spell_key
 from fedtrain.recipes.data.decoding import UNDECODED
-from fedtrain.recipes.data.lists import parse_list
+from fedtrain.recipes.data.fields import EmptyField, Gap, find_value
 from fedtrain.recipes.data.record_types import (
-    DamagedRecord,
     MissingField,
     UnusableRecord,
     too_large_error,
@@ -25,13 +23,16 @@ def compose_texts(
 
     Args:
         names: Those of all the record's columns, for the owner if a field is missing.
-        optional: The roles that are left out if the record cannot fill their templates.
+        optional: The roles that are left out if the record cannot fill their templates, or lacks
+            one of their columns.
     """
     if columns.templates:
         values = dict(values)
         for role in columns.templates:
             try:
-                values[role] = _fill_template(role, values, columns, names)
+                values[role] = _fill_template(
+                    role, values, columns, names, needs_columns=role in optional
+                )
             except UnusableRecord as problem:
                 if role not in optional:
                     raise
@@ -41,66 +42,33 @@ def compose_texts(
 
 
 def _fill_template(
-    role: str, values: Mapping[str, object], columns: Columns, names: Sequence[str]
+    role: str,
+    values: Mapping[str, object],
+    columns: Columns,
+    names: Sequence[str],
+    *,
+    needs_columns: bool,
 ) -> str:
-    template, is_empty = columns.templates[role], True
+    template = columns.templates[role]
     parts = [template.literals[0]]
+    is_empty = True
+    first_gap: EmptyField | None = None
     for number, name in enumerate(template.placeholders, 1):
         placeholder = columns.placeholders[name]
-        text = _print_value(_find_value(placeholder, values, names), placeholder.title)
+        try:
+            text = _print_value(find_value(placeholder, values, names), placeholder.title)
+        except EmptyField as empty:
+            if not columns.fills_gaps or (needs_columns and empty.gap is Gap.NO_COLUMN):
+                raise
+            first_gap = first_gap or empty.with_traceback(None)
+            text = ""
         is_empty = is_empty and not text
         parts += text, template.literals[number]
     if is_empty:
-        raise UnusableRecord(f"all fields of the {role} are empty")
+        raise first_gap or UnusableRecord(f"all fields of the {role} are empty")
     if sum(map(len, parts)) > (limit := columns.limit_characters([role])):
         raise too_large_error(limit=limit)
     return "".join(parts)
-
-
-def _find_value(
-    placeholder: Placeholder, values: Mapping[str, object], names: Sequence[str]
-) -> object:
-    for source in placeholder.sources:
-        if source.role in values:
-            break
-    value = values.get(source.role)
-    if value is None:
-        filled = [name for name in names if name != source.column]
-        raise MissingField(placeholder.title, f"it has {describe_fields(filled)}")
-    for depth, step in enumerate(source.steps):
-        if isinstance(value, UnusableRecord):
-            break
-        outer = _parse_cell(value) if isinstance(value, str) else value
-        value = _get_member(outer, step)
-        if value is None:
-            path = ".".join([source.column, *source.steps[:depth]])
-            raise MissingField(placeholder.title, f"{path} has {_describe_members(outer)}")
-    if isinstance(value, DamagedRecord):
-        raise value
-    return value
-
-
-def _parse_cell(cell: str) -> object:
-    """The list or object that a table has as text, in the notation of JSON or Python."""
-    if not cell.lstrip().startswith("{"):
-        return parse_list(cell)
-    found = parse_list(f"[{cell}]")
-    return found[0] if found and len(found) == 1 else None
-
-
-def _get_member(outer: object, step: str) -> object:
-    if isinstance(outer, dict):
-        return outer.get(step)
-    if isinstance(outer, list) and step.isdecimal() and int(step) < len(outer):
-        return outer[int(step)]
-    return None
-
-
-def _describe_members(outer: object) -> str:
-    if isinstance(outer, list):
-        return "1 item" if len(outer) == 1 else f"{len(outer)} items"
-    members = outer if isinstance(outer, dict) else {}
-    return describe_fields([key for key, value in members.items() if value is not None])
 
 
 def _print_value(value: object, what: str) -> str:

@@ -1,6 +1,7 @@
 """Reads the records of a file in any of the formats that all recipes have."""
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
 
 from fedtrain.contract import TEXT_ENCODINGS
@@ -8,6 +9,7 @@ from fedtrain.errors import DataError
 from fedtrain.recipes.data import csv_files, decoding, json_files, parquet_excel
 from fedtrain.recipes.data.code_pages import CODE_PAGES
 from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.fields import require_fields
 from fedtrain.recipes.data.formats import Format, Layout, get_format
 from fedtrain.recipes.data.options import DataOptions
 from fedtrain.recipes.data.record_types import (
@@ -27,6 +29,12 @@ class FileReader:
         self.options, self._private = options, options.private
 
     def read(
+        self, path: Path, columns: Columns, location: Location, notes: list[str]
+    ) -> Iterator[Record]:
+        read = partial(self._read_format, path, columns, location)
+        return require_fields(read, columns, location, notes, private=self._private)
+
+    def _read_format(
         self, path: Path, columns: Columns, location: Location, notes: list[str]
     ) -> Iterator[Record]:
         match get_format(path).layout:

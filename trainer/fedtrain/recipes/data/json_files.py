@@ -178,10 +178,15 @@ def _pick_columns(
             yield Record(here, value)
         elif not isinstance(value, dict):
             yield Record(here, UnusableRecord("the record is not a JSON object"))
-        elif roles := (None if private else roles) or columns.match_keys(value):
+        elif roles := (None if private else roles) or columns.match_with_gaps(value):
             # An export may leave out empty values, so the first record need not have this column.
             if "patient" in value and "patient" not in roles.values():
                 roles.setdefault("patient", "patient")
+            if columns.fills_gaps:  # The first record does not say where the others have a field.
+                others = {
+                    r: name for r, name in roles.items() if r not in columns.placeholder_roles
+                }
+                roles = columns.name_fields(value) | others
             picked = {role: value.get(name) for role, name in roles.items()}
             for role in EXACT_ROLES:
                 if isinstance(picked.get(role), dict | list):

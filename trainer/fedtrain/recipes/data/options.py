@@ -24,6 +24,7 @@ class DataOptions:
         context: The columns whose values follow the prompt or the text.
         templates: The text with placeholders for some roles that have no column.
         prints_objects: Whether a context may be an object, which earlier versions skipped.
+        fills_gaps: Whether a template's field is empty text if it is null or left out.
         max_length: The number of tokens after which a record is cut.
         vocabulary_size: How many tokens the model knows; a record with another is unusable.
         one_record_per_patient: The owner's statement that nobody has two records, except within
@@ -48,6 +49,7 @@ class DataOptions:
     context: tuple[str, ...] = ()
     templates: Mapping[str, str] = field(default_factory=dict)
     prints_objects: bool = True
+    fills_gaps: bool = True
     max_length: int = 1024
     vocabulary_size: int | None = None
     one_record_per_patient: bool = False

@@ -7,7 +7,7 @@ import itertools
 import math
 import re
 import warnings
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Any
 from fedtrain.recipes.data import tables
 from fedtrain.recipes.data.columns import Columns, fold_key, normalize_name
 from fedtrain.recipes.data.json_files import build_object
+from fedtrain.recipes.data.parquet_columns import ParquetColumn, list_columns
 from fedtrain.recipes.data.record_types import (
     MAX_RECORD_CHARACTERS,
     Location,
@@ -61,7 +62,7 @@ def stringify(value: object, binary_keys: Collection[str] = ()) -> object:
     return value
 
 
-def _stringify_part(value: object) -> object:
+def _stringify_part(value: object, *, keeps_nulls: bool) -> object:
     """Like `stringify`, for a part of a text, whose structs and maps become objects as in JSON."""
     if isinstance(value, str):
         return value
@@ -72,13 +73,22 @@ def _stringify_part(value: object) -> object:
     elif value and isinstance(value[0], tuple):
         pairs = [(stringify(key), item) for key, item in value]
     else:
-        return list(map(_stringify_part, value))
-    # A struct has null for the keys of all other rows.
-    return build_object([(str(key), _stringify_part(one)) for key, one in pairs if one is not None])
+        return [_stringify_part(item, keeps_nulls=keeps_nulls) for item in value]
+    # A struct has null for the keys of all other rows, which must not clash with this row's own.
+    filled = [(str(key), one) for key, one in pairs if one is not None]
+    members = build_object(
+        [(key, _stringify_part(one, keeps_nulls=keeps_nulls)) for key, one in filled]
+    )
+    if keeps_nulls:
+        for key, _ in pairs:
+            members.setdefault(fold_key(str(key)), None)
+    return members
 
 
 def _stringify_column(value: object, columns: Columns, *, is_part: bool) -> object:
-    return _stringify_part(value) if is_part else stringify(value, columns.binary_keys)
+    if is_part:
+        return _stringify_part(value, keeps_nulls=columns.fills_gaps)
+    return stringify(value, columns.binary_keys)
 
 
 def _count_characters(value: object) -> int:
@@ -95,11 +105,15 @@ def read_parquet(path: Path, columns: Columns, location: Location) -> Iterator[R
     rows = Location(location.file, unit="row")
     try:
         with parquet.ParquetFile(path, buffer_size=1 << 16, pre_buffer=False) as file:
-            header = file.schema_arrow.names
-            names = {role: header[at] for role, at in columns.locate(header, location).items()}
+            found = list_columns(file.schema_arrow, columns)
+            header = [column.name for column in found]
+            used = {role: found[at] for role, at in columns.locate(header, location).items()}
             is_export = columns.is_export(header)
-            pick = partial(_pick_export, columns) if is_export else partial(_pick, columns, names)
-            wanted = None if columns.whole_rows or is_export else list(set(names.values()))
+            pick = partial(_pick, columns, used)
+            if is_export:
+                pick = partial(_pick_export, columns, found)
+            outermost = {column.keys[0] for column in used.values()}
+            wanted = None if columns.whole_rows or is_export else list(outermost)
             size = 4 if columns.image_roles else 64
             batches = file.iter_batches(size, columns=wanted, use_threads=False)
             for number, row in enumerate(itertools.chain.from_iterable(map(_split, batches)), 1):
@@ -141,12 +155,14 @@ def _split(batch: Any) -> Iterator[Mapping[str, object] | UnusableRecord]:
 
 
 def _pick(
-    columns: Columns, names: Mapping[str, str], row: Mapping[str, object]
+    columns: Columns, used: Mapping[str, ParquetColumn], row: Mapping[str, object]
 ) -> dict[str, object]:
-    images = {role: row[name] for role, name in names.items() if role in columns.image_roles}
+    images = {
+        role: column.pick(row) for role, column in used.items() if role in columns.image_roles
+    }
     texts = {
-        role: _stringify_column(row[name], columns, is_part=role in columns.part_roles)
-        for role, name in names.items()
+        role: _stringify_column(column.pick(row), columns, is_part=role in columns.part_roles)
+        for role, column in used.items()
         if role not in images
     }
     return _limit_size(texts, columns) | images
@@ -158,7 +174,10 @@ def _limit_size(values: dict[str, object], columns: Columns) -> dict[str, object
     return values
 
 
-def _pick_export(columns: Columns, row: Mapping[str, object]) -> dict[str, object]:
+def _pick_export(
+    columns: Columns, found: Sequence[ParquetColumn], row: Mapping[str, object]
+) -> dict[str, object]:
+    row = {column.name: column.pick(row) for column in found}
     parts = {normalize_name(columns.name(role)) for role in columns.part_roles}
     cells = [
         _stringify_column(cell, columns, is_part=normalize_name(name) in parts)

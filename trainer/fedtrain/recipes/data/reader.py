@@ -157,6 +157,7 @@ class Reader(ABC, Generic[S, Example]):
             self.options.context,
             templates=self.options.templates,
             prints_objects=self.options.prints_objects,
+            fills_gaps=self.options.fills_gaps,
             unread=self.unread_formats,
             has_long_texts=self.has_long_texts,
             image_roles=self.image_roles,

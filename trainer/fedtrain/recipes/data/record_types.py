@@ -66,6 +66,7 @@ class MissingField(UnusableRecord):
 
     def __init__(self, field: str, present: str) -> None:
         super().__init__(f"a record lacks the {field}")
+        self.field = field
         self.detail = f"lacks the {field}; {present}"
 
 

@@ -64,6 +64,12 @@ class _ExplainingColumns(RememberingColumns):
         error.detail = f"{location}: expected {self.describe()}{found}"
         return error
 
+    def missing_member_error(self, location: Location, problem: MissingField) -> DataError:
+        cause = f"recipe.data.templates: a file has no record with the {problem.field}"
+        error = MissingColumnsError("ColumnMissing", f"{cause}; correct the placeholder")
+        error.detail = str(super().missing_member_error(location, problem))
+        return error
+
 
 class TokenizePass:
     def __init__(self, folder: Path, options: DataOptions, encoder: Encoder[Any, Any]) -> None:

@@ -14,10 +14,10 @@ tokens or base weights change, because it locks older trainers out.
 from typing import Any
 
 from fedtrain.errors import ContractError
-from fedtrain.recipes.legacy import v0_3, v0_4, v0_5, v0_6, v0_7
+from fedtrain.recipes.legacy import v0_3, v0_4, v0_5, v0_6, v0_7, v0_8
 from fedtrain.recipes.training.recipe import Recipe
 
-_RELEASES = {5: v0_7, 4: v0_6, 3: v0_5, 2: v0_4, 1: v0_3}
+_RELEASES = {6: v0_8, 5: v0_7, 4: v0_6, 3: v0_5, 2: v0_4, 1: v0_3}
 """By their `READING`, the newest first."""
 _FIRST_WITH_IMAGES = 4
 

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from fedtrain.contract import list_placeholders
 from fedtrain.errors import DataError
 from fedtrain.log import log
 from fedtrain.recipes.data.column_report import (
@@ -52,7 +53,12 @@ class InputColumns(RememberingColumns):
         # Without tags, tokens are only what some tool has made of the text.
         self._inputs = sorted(bare, key=lambda roles: "tokens" in roles)
         self._shapes += [(roles, bare[roles]) for roles in self._inputs]
-        self._has_template = any(role not in reader.truth_roles for role in options.templates)
+        asked = {
+            role: text for role, text in options.templates.items() if role not in reader.truth_roles
+        }
+        if self.fills_gaps:
+            self.expected_fields = [self.placeholders[name] for name in list_placeholders(asked)]
+        self._has_template = bool(asked)
 
     def match(self, names: Sequence[str]) -> dict[str, str] | None:
         """A file with prompts may also lack the training's column of images."""
@@ -60,7 +66,7 @@ class InputColumns(RememberingColumns):
         if found is not None or not self.image_roles:
             return found
         # The added name must not be remembered as one of the file's.
-        found = Columns.match(self, [*names, self.name(self.image_roles[0])])
+        found = self._match_shape([*names, self.name(self.image_roles[0])])
         return found if found and self.has_prompt(found) else None
 
     def match_keys(self, record: Mapping[str, object]) -> dict[str, str] | None:

@@ -12,14 +12,21 @@ from typing import Any
 from fedtrain.errors import DataError
 from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, remedies
-from fedtrain.recipes.data.columns import Columns, RememberingColumns, spell_key
+from fedtrain.recipes.data.columns import Columns, Placeholder, RememberingColumns, spell_key
 from fedtrain.recipes.data.composition import compose_texts, restore_value
 from fedtrain.recipes.data.decoding import recognize_encoding
+from fedtrain.recipes.data.fields import EmptyField, Gap, find_value, require_fields
 from fedtrain.recipes.data.reader import Content, Reader, Values
-from fedtrain.recipes.data.record_types import DamagedRecord, Location, Record, UnusableRecord
+from fedtrain.recipes.data.record_types import (
+    DamagedRecord,
+    Location,
+    Record,
+    UnusableRecord,
+    try_record,
+)
 from fedtrain.recipes.splitting.layouts import LayoutOptions, read_by_flags
 
-IMAGE_FLAGS = "to learn from images, use --images COLUMN --completion COLUMN"
+_IMAGE_FLAGS = "to learn from images, use --images COLUMN --completion COLUMN"
 
 
 class ColumnMissingError(DataError):
@@ -49,7 +56,7 @@ class NamingColumns(RememberingColumns):
         found = f", but found {names}" if names else ""
         named = self._named & {"images", "prompt", "completion"}
         if named in ({"images"}, {"completion"}):
-            found += remedies.choose("", init=f"; {IMAGE_FLAGS}, and --prompt for any questions")
+            found += remedies.choose("", init=f"; {_IMAGE_FLAGS}, and --prompt for any questions")
         error = ColumnMissingError(
             "ColumnMissing", f"{location}: expected {self.describe()}{found}"
         )
@@ -109,7 +116,8 @@ class ContentReader:
             return
         columns, options = columns or self.own.create_columns(NamingColumns), self.options
         if isinstance(options, LayoutOptions) and options.has_flags:
-            records = read_by_flags(path, options, columns, notes)
+            read = functools.partial(read_by_flags, path, options, columns)
+            records = require_fields(read, columns, Location(path.name), notes, private=False)
         else:
             records = self.own.read_file(path, columns, Location(path.name), notes)
         limit = options.max_records if isinstance(options, LayoutOptions) else None
@@ -137,7 +145,12 @@ class ContentReader:
         kept = {role: one for role, one in content.values.items() if role not in columns.templates}
         if columns.context_roles:
             kept[self.roles[0]] = values.get(self.roles[0])
-        parts = {role: restore_value(values[role]) for role in columns.part_roles if role in values}
+        written = set(values)
+        if columns.fills_gaps:
+            fields = columns.placeholders.values()
+            written = {*columns.context_roles, *(_choose_role(one, values) for one in fields)}
+        roles = [role for role in columns.part_roles if role in written]
+        parts = {role: restore_value(values.get(role)) for role in roles}
         return replace(content, values=kept | parts)
 
     def _read(self, values: Values, names: Sequence[str]) -> Content:
@@ -146,6 +159,15 @@ class ContentReader:
         example = self.own.read(values, self.columns, unread)
         remarks = self.own.list_remarks(example, values, self.columns, unread)
         return replace(self.own.write(example, values), remarks=remarks.for_owner)
+
+
+def _choose_role(placeholder: Placeholder, values: Values) -> str:
+    """The column to write for a field. One that the record leaves out gets a null of its own,
+    because a participant's file would be refused if it got no record with a rare field."""
+    found = try_record(find_value, placeholder, values, ())
+    if isinstance(found, EmptyField) and found.gap is Gap.NO_MEMBER:
+        return placeholder.sources[0].role
+    return next(source.role for source in placeholder.sources if source.role in values)
 
 
 def open_reader(recipe: str, options: DataOptions, **settings: Any) -> ContentReader:

@@ -119,6 +119,7 @@ class OwnRecords:
             for_owner=context.is_private or context.is_trial,
             skips_unreadable=recipe.skips_unreadable,
             prints_objects=recipe.prints_objects,
+            fills_gaps=recipe.fills_gaps,
         )
         return recipe.create_encoder(recipe.reader_class(options, recipe.settings))
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, ClassVar, Generic, TypeVar
 
+from fedtrain.contract import has_several_fields
 from fedtrain.contract.passes import LEAST_MARGIN
 from fedtrain.recipes.data import Encoder, TokenDataset
 from fedtrain.recipes.data.reader import Reader
@@ -40,6 +41,7 @@ class Recipe(ABC, Generic[S]):
         least_margin: As in `is_ample`.
         skips_unreadable: As in `DataOptions`, for a training that began before 0.7.0.
         prints_objects: As in `DataOptions`, unless the training began before 0.8.0.
+        fills_gaps: As in `DataOptions`, unless the training began before 0.9.0.
         lowest_reading: The lowest `READING` that gives these settings and this model the same
             tokens and base weights. The initial model states it, and an older trainer refuses.
     """
@@ -55,6 +57,7 @@ class Recipe(ABC, Generic[S]):
     least_margin: ClassVar[int] = LEAST_MARGIN
     skips_unreadable: ClassVar[bool] = False
     prints_objects: ClassVar[bool] = True
+    fills_gaps: ClassVar[bool] = True
 
     model: Any
     tokenizer: Any
@@ -64,6 +67,8 @@ class Recipe(ABC, Generic[S]):
         self, folder: Path, settings: S, context: TaskContext, *, rank: int | None, bf16: bool
     ) -> None:
         self.settings, self.context = settings, context
+        if has_several_fields(settings.templates):  # Reading 6 skips a record with a null in one.
+            self.lowest_reading = max(self.lowest_reading, 7)
         self.optimizes_steps = self.may_optimize_steps and not context.is_private
         self.model, self.tokenizer = self.load_model(folder, rank=rank, bf16=bf16)
         self.may_keep_activations = configure_checkpointing(
