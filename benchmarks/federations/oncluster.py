@@ -10,7 +10,7 @@ from typing import Any
 from benchmarks.federations import environments, ours
 from benchmarks.federations.tasks import Marks, Measured, Task, measured
 from devcluster import cluster, report, stack
-from fedoperator.resources import jobs
+from fedoperator.resources import containers, pod_settings
 
 NAMESPACE = "fedtrain-bench"
 HERE = Path(__file__).parent
@@ -78,7 +78,11 @@ def _pull(image: str) -> None:
     """Pull the image to the node before the measurement, since Flower and FLARE are also installed
     beforehand.
     """
-    secure = {**jobs.POD_SECURITY_CONTEXT, **jobs.CONTAINER_SECURITY_CONTEXT, "runAsUser": 65532}
+    secure = {
+        **pod_settings.POD_SECURITY_CONTEXT,
+        **containers.CONTAINER_SECURITY_CONTEXT,
+        "runAsUser": 65532,
+    }
     container = {"name": "pull", "image": image, "command": ["true"], "securityContext": secure}
     pod = {"restartPolicy": "Never", "containers": [container]}
     meta = {"name": "pull", "namespace": NAMESPACE}

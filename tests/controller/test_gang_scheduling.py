@@ -9,7 +9,7 @@ import pytest
 from benchmarks.operated.world import claim
 from devcluster import played
 from fedoperator.kube import api_session, errors
-from fedoperator.resources import jobs
+from fedoperator.resources import gangs
 from fedtrain.contract import Role
 from tests.support.controller.harness import ControllerHarness, OperatorCrashed, a_training
 from tests.support.resources import rendering
@@ -173,7 +173,7 @@ async def test_a_real_scheduler_places_a_whole_participant_or_nothing_of_it(
                 await session.request("POST", path, document)
             for job in jobs_of(gang):
                 made = await session.request("POST", harness.path("jobs"), job)
-                group = jobs.build_pod_group(made)
+                group = gangs.build_pod_group(made)
                 assert (group is not None) is gang
                 if group is not None:
                     await session.request("POST", harness.path("podgroups"), group)

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from devcluster import cluster, stack
-from fedoperator.resources.jobs import CONTAINER_SECURITY_CONTEXT, POD_SECURITY_CONTEXT
+from fedoperator.resources.containers import CONTAINER_SECURITY_CONTEXT
+from fedoperator.resources.pod_settings import POD_SECURITY_CONTEXT
 from fedtrain.files import hub_download
 from fedtrain.files.base_model import compute_digest
 from tests.support import hf_mirror

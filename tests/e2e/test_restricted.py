@@ -13,7 +13,7 @@ import pytest
 
 from devcluster import binaries, cluster, images, shell, stack
 from devcluster.layout import Layout
-from fedoperator.resources.jobs import CONTAINER_SECURITY_CONTEXT
+from fedoperator.resources.containers import CONTAINER_SECURITY_CONTEXT
 from fedoperator.resources.pod_settings import POD_SECURITY_CONTEXT
 from tests.support import e2e
 from tests.support.e2e import NAMESPACE, wait_until

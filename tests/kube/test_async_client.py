@@ -8,7 +8,7 @@ from aiohttp import web
 from fedoperator.api.training import Training
 from fedoperator.kube import api_session, async_client, errors, rest
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import jobs
+from fedoperator.resources import shared_objects
 from fedoperator.resources.metadata import is_owned
 from tests.support.controller.harness import NAME, a_training
 from tests.support.resources.rendering import workloads
@@ -22,8 +22,8 @@ def cluster(harness) -> AsyncKubeClient:
 
 
 def a_service(training: Training) -> dict:
-    service = jobs._headless_service(next(workloads(training)))
-    service["metadata"]["ownerReferences"] = [jobs.owner_reference(training)]
+    service = shared_objects._headless_service(next(workloads(training)))
+    service["metadata"]["ownerReferences"] = [shared_objects.owner_reference(training)]
     return service
 
 
@@ -62,7 +62,7 @@ async def test_creating_twice_is_creating_once(harness, cluster):
 @apiserver
 async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(harness, cluster):
     training = Training.from_object(await harness.apply(a_training()))
-    claim = jobs.build_exchange_claim(training)
+    claim = shared_objects.build_exchange_claim(training)
     assert await cluster.create(claim, training.uid)
     assert not await cluster.create(claim, "another-uid")
 
@@ -71,7 +71,7 @@ async def test_the_claim_of_a_training_of_the_same_name_before_is_used_again(har
 @pytest.mark.parametrize("labels", [{}, {"fedtrain.dev/training": "letters"}])
 async def test_a_claim_with_another_owner_is_refused(harness, cluster, labels):
     training = Training.from_object(await harness.apply(a_training()))
-    claim = jobs.build_exchange_claim(training)
+    claim = shared_objects.build_exchange_claim(training)
     foreign = {**claim, "metadata": {"name": claim["metadata"]["name"], "labels": labels}}
     await harness.api.request("POST", harness.path("persistentvolumeclaims"), foreign)
     with pytest.raises(errors.NameTaken, match=r"spec\.exchange\.claimName"):

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.resources import jobs
+from fedoperator.resources import shared_objects
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -28,7 +28,11 @@ def container(workload: Workload) -> dict:
 
 def reach(made: list[Workload], address: str, port: int) -> set[Role]:
     """The roles whose pods the training's NetworkPolicies let connect to an address."""
-    shared = [one for workload in made for one in jobs.build_shared_objects(workload, "fedtrain")]
+    shared = [
+        one
+        for workload in made
+        for one in shared_objects.build_shared_objects(workload, "fedtrain")
+    ]
     policies = [one for one in shared if one["kind"] == "NetworkPolicy"]
     pods = {w.key.role: Pod("default", pod_of(job_of(w))["metadata"]["labels"]) for w in made}
     target = Pod("", None, address)

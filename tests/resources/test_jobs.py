@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fedoperator.api.base import NAME_PATTERN
-from fedoperator.resources import jobs
+from fedoperator.resources import jobs, shared_objects
 from fedoperator.resources.labels import attempt_key, is_user_copy
 from fedoperator.rounds.observed import AttemptKey
 from fedoperator.rounds.workloads import NAME_LIMIT, Workload, workload_name
 from fedtrain import contract
 from fedtrain.contract import Role
 from tests.support.resources.jobs import rendered, workloads_of
-from tests.support.rounds.simulator import a_cluster, a_training
+from tests.support.rounds.simulator import a_cluster, a_training, sealed
 
 names = st.from_regex(NAME_PATTERN.replace("*", "{0,38}"), fullmatch=True).filter(
     lambda name: len(name) <= 40
@@ -208,7 +208,7 @@ def test_participants_that_train_are_told_to_keep_their_optimizers():
 def test_a_claim_is_created_with_the_prepare_job_and_has_no_owner():
     cluster = a_cluster(exchange={"size": "5Gi", "storageClassName": "fast"})
     (workload,) = cluster.reconcile().create
-    _, claim = jobs.build_shared_objects(workload, "")
+    _, claim = shared_objects.build_shared_objects(workload, "")
     job = jobs.build_job(workload, "controller")
     assert claim["metadata"]["name"] == "digits-exchange"
     assert "ownerReferences" not in claim["metadata"]
@@ -274,3 +274,15 @@ def test_who_tolerates_every_taint_still_leaves_a_node_that_is_lost():
     assert tolerated(everything, asked) == [(unready, 300), (None, None), (lost, None)]
     assert tolerated({"key": "gpu", "operator": "Exists"}) == [("gpu", None)]
     assert tolerated({**everything, "effect": "NoSchedule"}) == [(None, None)]
+
+
+def test_a_pod_is_told_where_its_identity_is_mounted():
+    workloads = workloads_of(a_cluster(rounds=1, **sealed()))
+    for role in (Role.TRAIN, Role.OPEN):
+        pod = rendered(workloads[role])["spec"]["template"]["spec"]
+        (container,) = pod["containers"]
+        variables = {one["name"]: one.get("value") for one in container["env"]}
+        mounts = {one["mountPath"]: one["name"] for one in container["volumeMounts"]}
+        volumes = {one["name"]: one for one in pod["volumes"]}
+        volume = volumes[mounts[variables[contract.IDENTITY_ENV]]]
+        assert volume["secret"]["secretName"] == workloads[role].key.participant

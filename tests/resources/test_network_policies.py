@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.resources import jobs
+from fedoperator.resources import jobs, shared_objects
 from fedtrain.contract import HUB_PORT, Role
 from tests.support.resources.network_policies import Pod, may_connect
 from tests.support.rounds.resident_simulator import a_resident_cluster
@@ -21,7 +21,7 @@ def made(cluster: SimulatedCluster) -> tuple[list[dict], dict[tuple[Role, str], 
     """All NetworkPolicies of a training, and a pod of each role and participant."""
     policies, pods = {}, {}
     for identity, workload in cluster.workloads.items():
-        for document in jobs.build_shared_objects(workload, SYSTEM):
+        for document in shared_objects.build_shared_objects(workload, SYSTEM):
             if document["kind"] == "NetworkPolicy":
                 policies[document["metadata"]["name"]] = document
         template = jobs.build_job(workload, "controller")["spec"]["template"]
@@ -83,7 +83,7 @@ def test_name_servers_that_are_no_pods_are_reached(where, address, in_resolv_con
     (first,) = (w for i, w in cluster.workloads.items() if i.role is Role.PREPARE)
     policies = [
         document
-        for document in jobs.build_shared_objects(first, SYSTEM, in_resolv_conf)
+        for document in shared_objects.build_shared_objects(first, SYSTEM, in_resolv_conf)
         if document["kind"] == "NetworkPolicy"
     ]
     labels = jobs.build_job(first, "controller")["spec"]["template"]["metadata"]["labels"]
@@ -162,7 +162,7 @@ def test_policies_come_before_the_first_pod_and_are_the_trainings_own():
     cluster = a_cluster(2).settle()
     (prepare,) = cluster.workloads.values()
     first, job = (
-        jobs.build_shared_objects(prepare, SYSTEM)[0],
+        shared_objects.build_shared_objects(prepare, SYSTEM)[0],
         jobs.build_job(prepare, "controller"),
     )
     assert (first["kind"], job["kind"]) == ("NetworkPolicy", "Job")

@@ -6,7 +6,7 @@ from fedoperator.api import score_warnings
 from fedoperator.api.round import FederatedRound, RoundSpec
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
-from fedoperator.resources import jobs
+from fedoperator.resources import jobs, pod_env
 from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.workloads import Workload
 from fedoperator.verdicts import caveats, memorization, result
@@ -89,7 +89,7 @@ def test_without_adapters_no_task_has_adapter_settings():
     cluster = a_cluster(rounds=1).run_to_end()
     for workload in cluster.workloads.values():
         assert getattr(workload.task, "adapters", None) is None
-        assert "FEDTRAIN_BASE" not in jobs.environment(workload, "/fedtrain")
+        assert "FEDTRAIN_BASE" not in pod_env.build_variables(workload, "/fedtrain")
 
 
 def test_every_participant_sees_a_base_model_read_only_its_own_copy_if_it_has_one():

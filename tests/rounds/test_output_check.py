@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.resources import jobs
+from fedoperator.resources import containers
 from fedoperator.rounds.observed import AttemptKey, Failure
 from fedtrain import contract
 from fedtrain.contract import Role
@@ -173,7 +173,7 @@ def test_a_crash_as_the_initial_model_appears_does_not_skip_the_check(writes):
 def test_a_merge_inherits_no_less_memory_than_its_libraries_need(aggregation, own, expected):
     output = {"claimName": "models", "merge": True, "resources": own}
     cluster = checking(a_cluster(output=output, aggregation={"resources": aggregation}))
-    assert jobs.choose_resources(cluster.workloads[check_of(cluster)]) == expected
+    assert containers.choose_resources(cluster.workloads[check_of(cluster)]) == expected
 
 
 def test_a_known_problem_blocks_while_the_next_attempt_waits_in_a_queue():

@@ -25,7 +25,15 @@ from fedoperator.controller.job_placement import JobPlacement
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
-from fedoperator.resources import claims, jobs, network_policies, pod_status
+from fedoperator.resources import (
+    claims,
+    gangs,
+    jobs,
+    network_policies,
+    pod_env,
+    pod_status,
+    shared_objects,
+)
 from fedoperator.resources.metadata import Object, format_time, is_owned
 from fedoperator.rounds.observed import Problem, WorkloadStatus
 from fedoperator.rounds.plan import Event, Plan
@@ -155,7 +163,7 @@ class Committer:
         """Let this operator reach the pods of a training that another one has run so far."""
         policy = network_policies.build_handover_policy(training, self._namespace)
         if policy is not None:
-            policy["metadata"]["ownerReferences"] = [jobs.owner_reference(training)]
+            policy["metadata"]["ownerReferences"] = [shared_objects.owner_reference(training)]
             outcome = await self.create_object(training, policy, training.uid)
             if isinstance(outcome, Problem):
                 raise errors.RequestRejected(outcome.message)
@@ -250,7 +258,7 @@ class Committer:
     ) -> Problem | None:
         """Create what a workload needs besides its Job, NetworkPolicies first, or say why not.
         Objects in `rejected` have already failed in this commit and are not tried again."""
-        shared = jobs.build_shared_objects(
+        shared = shared_objects.build_shared_objects(
             workload, self._namespace, self._name_servers, self._defaults
         )
         for document in shared:
@@ -286,10 +294,10 @@ class Committer:
         job = await placement.build_job(workload)
         if isinstance(job, Problem):
             return job
-        if jobs.has_pod_group(job) and not await self._cluster.serves_kind("PodGroup"):
-            jobs.remove_pod_group(job)
+        if gangs.has_pod_group(job) and not await self._cluster.serves_kind("PodGroup"):
+            gangs.remove_pod_group(job)
         if workload.resident and workload.key.role is Role.PREPARE:
-            jobs.set_hub_token(job, secrets.token_hex(16))
+            pod_env.set_hub_token(job, secrets.token_hex(16))
         return await self.create_object(training, job, training.uid)
 
     async def create_object(

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from fedoperator.api.training import Training
 from fedoperator.controller.commit import MAX_REJECTIONS, Committer
 from fedoperator.kube import errors
-from fedoperator.resources import gangs, job_status, jobs
+from fedoperator.resources import gangs, job_status
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.plan import Event
@@ -45,7 +45,7 @@ class PodGroups:
         grouped = self._grouped.setdefault(training.uid, set())
         grouped &= {job["metadata"]["uid"] for job in multi_pod_jobs}
         for job in multi_pod_jobs:
-            meta, group = job["metadata"], jobs.build_pod_group(job)
+            meta, group = job["metadata"], gangs.build_pod_group(job)
             if meta["uid"] in grouped or is_deleting(job) or job_status.is_finished(job):
                 continue
             if group is None:  # An API server without PodGroups drops a pod's schedulingGroup.

@@ -16,7 +16,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import file_sizes
 from fedoperator.forecast.dry_run import DryRun, simulate
 from fedoperator.forecast.file_sizes import ModelSize
-from fedoperator.resources import jobs
+from fedoperator.resources import containers
 from fedoperator.rounds.workloads import Workload
 from fedtrain.contract import Product, Role
 
@@ -313,7 +313,7 @@ def pod_limits(workload: Workload) -> dict[str, Decimal]:
 
 
 def _resources(workload: Workload) -> Resources:
-    return Resources.model_validate(jobs.choose_resources(workload) or {})
+    return Resources.model_validate(containers.choose_resources(workload) or {})
 
 
 def _parse_amounts(given: Mapping[str, str | int] | None) -> dict[str, Decimal]:

@@ -18,7 +18,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.kube import errors, rest
 from fedoperator.kube.api_session import ApiSession
-from fedoperator.resources import jobs, queue_status
+from fedoperator.resources import jobs, queue_status, shared_objects
 from fedoperator.resources.labels import JOB_UID_LABEL, TRAINING_LABEL, attempt_key, is_resident
 from fedoperator.resources.metadata import Object, get_label, is_deleting, is_owned
 
@@ -164,7 +164,7 @@ class AsyncKubeClient:
     async def create_round(self, training: Training, rnd: FederatedRound) -> FederatedRound:
         """Create a FederatedRound and return it as stored. Raises Conflict if the round has already
         started, and NameTaken if the name belongs to another owner."""
-        namespace, owners = training.namespace, [jobs.owner_reference(training)]
+        namespace, owners = training.namespace, [shared_objects.owner_reference(training)]
         labels = {TRAINING_LABEL: training.name}
         document = _round_object(rnd, namespace=namespace, labels=labels, ownerReferences=owners)
         try:

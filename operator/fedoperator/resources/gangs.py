@@ -5,6 +5,7 @@ their own, and take its size from an annotation of the Job, not of its pods. See
 `getMinMemberFromUpperRes` and KAI's `K8sJobGrouper`.
 """
 
+from fedoperator.resources.labels import TRAINING_LABEL
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.workloads import Workload
 
@@ -28,3 +29,44 @@ def build_annotations(workload: Workload) -> dict[str, str]:
 def has_gang_scheduler(job: Object) -> bool:
     """Whether a Job's scheduler is known to need no PodGroup of Kubernetes."""
     return job["spec"]["template"]["spec"].get("schedulerName") in _SIZE_ANNOTATIONS
+
+
+def has_pod_group(job: Object) -> bool:
+    return "schedulingGroup" in job["spec"]["template"]["spec"]
+
+
+def remove_pod_group(job: Object) -> None:
+    """Let the pods of a Job start one by one, because the cluster has no PodGroups."""
+    del job["spec"]["template"]["spec"]["schedulingGroup"]
+
+
+def build_pod_group(job: Object) -> Object | None:
+    """The PodGroup for which a listed Job's pods wait, if any. The Job owns it."""
+    if not has_pod_group(job):
+        return None
+    pod = job["spec"]["template"]["spec"]
+    priority = pod.get("priorityClassName")
+    return {
+        "apiVersion": "scheduling.k8s.io/v1beta1",
+        "kind": "PodGroup",
+        "metadata": {
+            "name": pod["schedulingGroup"]["podGroupName"],
+            "namespace": job["metadata"]["namespace"],
+            "labels": {TRAINING_LABEL: job["metadata"]["labels"][TRAINING_LABEL]},
+            "ownerReferences": [
+                {
+                    "apiVersion": "batch/v1",
+                    "kind": "Job",
+                    "name": job["metadata"]["name"],
+                    "uid": job["metadata"]["uid"],
+                    "controller": True,
+                }
+            ],
+        },
+        "spec": {
+            "schedulingPolicy": {"gang": {"minCount": job["spec"]["completions"]}},
+            # torchrun cannot continue if one of its pods is lost.
+            "disruptionMode": {"all": {}},
+            **({"priorityClassName": priority} if priority is not None else {}),
+        },
+    }

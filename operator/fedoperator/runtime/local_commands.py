@@ -13,7 +13,7 @@ from pathlib import Path
 from fedoperator.api.recipe_command import is_recipe
 from fedoperator.api.trainer import EnvVar, TrainerFields, count_accelerators
 from fedoperator.api.training import TrainingSpec
-from fedoperator.resources import jobs
+from fedoperator.resources import containers, pod_env
 from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime import gpu_discovery, gpu_sharing, scratch, strategy_check
 from fedoperator.runtime.processes import Command
@@ -92,12 +92,12 @@ class Machine:
             command = [*(trainer.command or []), *(trainer.args or [])]
             if command[:1] in (["python"], ["python3"]):
                 command[0] = sys.executable
-            arguments = [sys.executable, "-P", "-m", *jobs.entrypoint(workload), *command]
+            arguments = [sys.executable, "-P", "-m", *containers.entrypoint(workload), *command]
             environment = inherited_env() | _literal_env(trainer) | _rendezvous_env()
             if is_recipe(trainer):
                 # Like -P, which torchrun lacks: a user's tokenize.py must not replace Python's.
                 environment["PYTHONSAFEPATH"] = "1"
-        environment |= jobs.environment(workload, root) | {"HOME": os.path.expanduser("~")}
+        environment |= pod_env.build_variables(workload, root) | {"HOME": os.path.expanduser("~")}
         if workload.resident:
             environment[contract.CARRIER_ENV] = uid
             environment[contract.HUB_ENV] = f"127.0.0.1:{self.hub.port}"

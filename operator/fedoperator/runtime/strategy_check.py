@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.resources import jobs
+from fedoperator.resources import containers
 from fedtrain.contract import MESSAGE_ENV, Message
 
 TIME_LIMIT = 300
@@ -25,7 +25,7 @@ def find_problems(
         file = Path(folder, "message")
         try:
             ended = subprocess.run(
-                [sys.executable, "-P", "-m", *jobs.strategy_check(spec)],
+                [sys.executable, "-P", "-m", *containers.strategy_check(spec)],
                 cwd=scripts,
                 env={**environment, MESSAGE_ENV: str(file)},
                 stdin=subprocess.DEVNULL,

@@ -17,7 +17,7 @@ from fedoperator.client.kube import ApiError, Document, KubeClient
 from fedoperator.client.volumes import pod_exec
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.resources import claims, jobs, placement, pod_status, volume_conflicts
+from fedoperator.resources import claims, containers, placement, pod_status, volume_conflicts
 from fedoperator.resources.pod_settings import PodSettings, build_template
 
 CONTAINER = "files"
@@ -84,7 +84,10 @@ def build_pod(prefix: str, image: str, mounts: Sequence[Mount], settings: PodSet
         "image": image,
         "command": ["python", "-c", _IDLE_SCRIPT],
         "resources": _RESOURCES,
-        "securityContext": {**jobs.CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
+        "securityContext": {
+            **containers.CONTAINER_SECURITY_CONTEXT,
+            "readOnlyRootFilesystem": True,
+        },
         "volumeMounts": mounted,
     }
     spec = {

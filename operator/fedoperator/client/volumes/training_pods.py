@@ -15,7 +15,7 @@ from fedoperator.client.volumes import temporary_pod
 from fedoperator.client.volumes.pod_exec import Execute
 from fedoperator.client.volumes.temporary_pod import Mount
 from fedoperator.common.errors import UsageError
-from fedoperator.resources import claims, jobs, placement, volumes
+from fedoperator.resources import claims, placement, shared_objects, volumes
 from fedoperator.resources.labels import ROLE_LABEL, TRAINING_LABEL
 from fedoperator.resources.pod_settings import PodSettings, resolve_settings
 from fedoperator.rounds.jobs import admission
@@ -120,7 +120,9 @@ class TrainingPods:
     @functools.cached_property
     def _shares_node(self) -> bool:
         exchange = self.server.read_claim(volumes.claim_name(self.training))
-        is_single = claims.is_single_node(exchange or jobs.build_exchange_claim(self.training))
+        is_single = claims.is_single_node(
+            exchange or shared_objects.build_exchange_claim(self.training)
+        )
         return is_single and not self._has_conflict(self._trainers.values())
 
     def _has_conflict(self, trainers: Iterable[TrainerFields]) -> bool:

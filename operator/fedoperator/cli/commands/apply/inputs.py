@@ -11,7 +11,7 @@ from fedoperator.client.apply import check_training
 from fedoperator.client.kube import Document, KubeClient
 from fedoperator.client.volumes.training_pods import TrainingPods
 from fedoperator.common.errors import UsageError
-from fedoperator.resources import claims, jobs
+from fedoperator.resources import claims, shared_objects
 from fedoperator.rounds.jobs import admission
 
 
@@ -58,7 +58,7 @@ def _check_flags(options: argparse.Namespace) -> Iterator[str]:
 
 def _read_exchange(server: KubeClient, training: Training) -> Document:
     if (name := training.spec.exchange.claim_name) is None:
-        wanted = jobs.build_exchange_claim(training)
+        wanted = shared_objects.build_exchange_claim(training)
         is_new = not training.status.prepared_generation
         left = server.read_claim(wanted["metadata"]["name"]) if is_new else None
         if left is not None and (problem := claims.compare(left, wanted)):

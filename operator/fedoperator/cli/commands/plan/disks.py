@@ -12,7 +12,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.formatting import join_first
 from fedoperator.forecast import estimate
 from fedoperator.forecast.estimate import Forecast
-from fedoperator.resources import claims, jobs, placement, volumes
+from fedoperator.resources import claims, jobs, placement, shared_objects, volumes
 from fedoperator.resources.metadata import View
 from fedoperator.rounds.workloads import Workload
 
@@ -40,7 +40,7 @@ def find_conflicts(
     """One message for each claim that cannot serve its pods."""
     known = dict(layout.claims)
     if training.spec.exchange.size is not None:
-        exchange = jobs.build_exchange_claim(training)
+        exchange = shared_objects.build_exchange_claim(training)
         yield from _check_exchange(exchange, layout)
         known.setdefault(exchange["metadata"]["name"], exchange)
     moments = [_group_by_claim(workloads) for workloads in needs.moments]
@@ -62,7 +62,7 @@ def list_unchecked(training: Training, layout: Layout) -> Iterator[str]:
     """A remark if the exchange needs ReadWriteMany from a provisioner that we don't know."""
     if training.spec.exchange.size is None:
         return
-    wanted = jobs.build_exchange_claim(training)
+    wanted = shared_objects.build_exchange_claim(training)
     provisioner = layout.get_provisioner(wanted)
     is_known = _DISKS.search(provisioner) or _FILE_SERVICES.search(provisioner)
     if provisioner and not is_known and _needs_shared_volume(wanted, layout):

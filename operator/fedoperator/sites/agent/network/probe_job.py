@@ -3,7 +3,7 @@ because it runs a fixed command in the agent's own image, and mounts nothing."""
 
 from collections.abc import Iterable
 
-from fedoperator.resources import jobs
+from fedoperator.resources import containers
 from fedoperator.resources.labels import ROLE_LABEL, SITE_LABEL
 from fedoperator.resources.metadata import Object
 from fedoperator.resources.pod_settings import PodSettings, build_template
@@ -31,7 +31,10 @@ def build_job(site: str, namespace: str, image: str, address: str, settings: Pod
             "requests": {"cpu": "50m", "memory": "64Mi"},
             "limits": {"cpu": "500m", "memory": "64Mi"},
         },
-        "securityContext": {**jobs.CONTAINER_SECURITY_CONTEXT, "readOnlyRootFilesystem": True},
+        "securityContext": {
+            **containers.CONTAINER_SECURITY_CONTEXT,
+            "readOnlyRootFilesystem": True,
+        },
     }
     labels = {"app.kubernetes.io/managed-by": "fedtrain", ROLE_LABEL: ROLE}
     pod = {"terminationGracePeriodSeconds": 1, "containers": [container]}
