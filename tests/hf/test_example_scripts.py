@@ -30,6 +30,7 @@ from fedtrain.contract import (
     global_folder,
     update_folder,
 )
+from tests.support.docs import find_script_warnings, forbid_script_warnings
 from tests.support.tiers import for_release
 
 transformers = pytest.importorskip("transformers")
@@ -64,6 +65,7 @@ class Training:
     ) -> None:
         self.root, self._patch, self._script, self._adapters = root, patch, script, adapters
         self.start = self.model = ModelRef(path="", digest="")
+        forbid_script_warnings(patch)
         patch.setenv(ROOT_ENV, str(root))
         patch.setattr(sys, "excepthook", sys.excepthook)
 
@@ -218,9 +220,9 @@ def test_diloco_runs_by_fedtrain_run_and_its_result_opens_in_transformers(tmp_pa
     example = EXAMPLES / "03-diloco"
     document = yaml.safe_load((example / "federation.yaml").read_text())
     spec = document["spec"]
-    spec["rounds"], spec["participants"] = 1, spec["participants"][:2]
+    spec["rounds"], spec["participants"] = 3, spec["participants"][:2]
     spec["quorum"] = {"minimum": 2}
-    tiny = ["--length", "32", "--kilobytes", "40", "--batch", "2", "--every", "2", "--steps", "2"]
+    tiny = ["--length", "32", "--kilobytes", "40", "--batch", "2", "--every", "2", "--steps", "6"]
     spec["trainer"]["command"] = ["python", "train.py", *tiny]
     (tmp_path / "federation.yaml").write_text(yaml.safe_dump(document))
     (tmp_path / "train.py").write_text((example / "train.py").read_text())
@@ -234,6 +236,7 @@ def test_diloco_runs_by_fedtrain_run_and_its_result_opens_in_transformers(tmp_pa
             timeout=600,
         )
         assert ended.returncode == 0, ended.stdout + ended.stderr
+        assert not find_script_warnings(ended.stderr)
     status = yaml.safe_load((tmp_path / "run" / "status.yaml").read_text())
     assert status["metrics"]["loss"] > 0
 

@@ -13,7 +13,7 @@ from fedtrain import hf
 from fedtrain.contract import BASE_ENV, DATA_ENV, OUTCOME_ENV, ModelRef
 from fedtrain.hf.merge import merge
 from fedtrain.supervisor import task_warnings
-from tests.support.docs import ROOT, blocks
+from tests.support.docs import ROOT, blocks, forbid_script_warnings
 from tests.support.models import checkpoints
 from tests.support.participant.exchange import Exchange, Federation
 from tests.support.recipes.sft import a_model, a_tokenizer
@@ -84,6 +84,7 @@ def test_a_later_round_only_warns_of_a_moving_reference(train):
 def follow_guide(tmp_path, monkeypatch):
     """Run a script of the guide for a round; return the metrics before and after, and the model."""
     scripts = dict(blocks(ROOT / "docs/how-to/trainer.md", "python"))
+    forbid_script_warnings(monkeypatch)
     monkeypatch.setattr(datasets.config, "HF_DATASETS_CACHE", tmp_path / "cache")
     monkeypatch.setenv(DATA_ENV, str(tmp_path))
     monkeypatch.setenv(BASE_ENV, str(tmp_path / "base"))

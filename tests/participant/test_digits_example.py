@@ -12,6 +12,7 @@ import pytest
 from devcluster.ports import free_ports
 from fedtrain.contract import ROOT_ENV, TASK_ENV, ModelRef, ParticipantTask, encode_task
 from fedtrain.files.tensorfile import TensorFile, TensorWriter
+from tests.support.docs import find_script_warnings, forbid_script_warnings
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -50,6 +51,7 @@ def test_two_by_two_processes_train_what_one_process_trains(exchange: Any) -> No
     ]
     ended = [running.end() for running in started]
     assert {end.code for end in ended} == {0}, "\n".join(end.log for end in ended)
+    assert not any(find_script_warnings(end.log) for end in ended)
     # Every run of one process gives the same bits. Four processes sum gradients in another order
     # than one process.
     assert exchange.receipt(one).digest == exchange.receipt(again).digest
@@ -68,6 +70,7 @@ class Federation:
 
     def __init__(self, exchange: Any, monkeypatch: pytest.MonkeyPatch, split: str) -> None:
         self.exchange, self.patch, self.split = exchange, monkeypatch, split
+        forbid_script_warnings(monkeypatch)
         monkeypatch.setenv(ROOT_ENV, str(exchange.root))
         monkeypatch.setattr(sys, "excepthook", sys.excepthook)
         self.perform(0, exchange.init())

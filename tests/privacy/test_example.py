@@ -14,7 +14,7 @@ import yaml
 from torch import nn
 
 from fedtrain.privacy import ledger
-from tests.support.docs import DOCS, blocks
+from tests.support.docs import DOCS, blocks, find_script_warnings, forbid_script_warnings
 from tests.support.participant.exchange import Exchange, Federation
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "06-private"
@@ -31,6 +31,9 @@ def run(folder: Path, **changes) -> dict:
         [*command, "--out", folder / "out"], capture_output=True, text=True, timeout=600
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
+    logs = "".join(file.read_text() for file in (folder / "out").rglob("*.log"))
+    assert logs
+    assert not find_script_warnings(logs)
     return yaml.safe_load((folder / "out" / "status.yaml").read_text())
 
 
@@ -79,6 +82,7 @@ def test_the_script_of_the_how_to_trains_within_a_budget(tmp_path, monkeypatch):
     federation.begin(nn.Linear(4, 1))
     task = federation.exchange.train(budget={"epsilon": 3, "delta": 1e-5, "rounds": 3})
     federation.perform(task)
+    forbid_script_warnings(monkeypatch)
     exec(script, {})
     receipt = federation.exchange.receipt(task)
     assert receipt.samples == 300  # `samples` counts patients, not records

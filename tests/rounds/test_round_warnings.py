@@ -9,6 +9,7 @@ from fedoperator.api.round_status import AggregationStats, Range, RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.cli.commands import describe
 from fedoperator.local import console
+from fedoperator.rounds.attempts.result_parsing import trim_result
 from fedoperator.rounds.status import round_warnings
 from fedtrain.contract import Role
 from fedtrain.sealing import fixed_point
@@ -101,6 +102,23 @@ def test_each_participant_that_repeats_its_records_is_announced_once():
         cluster.settle().succeed_all().settle().succeed_all().settle()
     first, second = (one.message for one in cluster.events if one.reason == "RecordsRepeated")
     assert ("south" in first, "east" in first, "east" in second) == (True, False, True)
+
+
+def test_a_script_s_habit_causes_an_event_when_it_begins_and_stays_in_the_description():
+    cluster = a_cluster(rounds=4, evaluation={"every": 4}).in_round(1)
+    reasons = {1: "RanksDiffer", 2: "RanksDiffer", 3: "SameBatches"}
+    for _ in range(20):
+        for task in cluster.active_tasks():
+            result = {}
+            if task.participant == "south":
+                reason = reasons.get(task.round) if task.role is Role.TRAIN else "ScoresDiffer"
+                result = trim_result(task.role, {"warning": reason})
+            cluster.succeed(task, **result)
+        cluster.settle()
+    assert cluster.training.status.phase == "Succeeded"
+    assert sorted(warnings_of(cluster)) == ["RanksDiffer", "SameBatches", "ScoresDiffer"]
+    text = "".join(describe.summarize(cluster.training, [*cluster.rounds.values()], "", "", False))
+    assert [f"round {n}, at south:" in text for n in (1, 2, 3, 4)] == [False, True, True, True]
 
 
 def test_the_status_names_a_participant_without_any_image():

@@ -6,6 +6,10 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
+from fedtrain.contract import SCRIPT_WARNINGS
+
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 
@@ -38,10 +42,20 @@ def write_files(page: Path, folder: Path) -> list[str]:
     return names
 
 
+def find_script_warnings(output: str) -> list[str]:
+    """The warnings about a script's habits in a task's log or in the output of `fedtrain run`."""
+    return re.findall(rf"\b({'|'.join(SCRIPT_WARNINGS)}): ", output)
+
+
+def forbid_script_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fail the test as soon as a script in this process gets a warning about its habits."""
+    monkeypatch.setattr("fedtrain.participant.script_checks.checks.log", pytest.fail)
+
+
 def run(command: str, folder: Path, *, seconds: float = 300, **environment: str) -> str:
     """Run a command in a shell in `folder`, as a reader of the documentation types it.
 
-    Returns the command's output.
+    Returns the command's output, which must have no warning about a script.
     """
     tools = folder.parent / "tools"
     tools.mkdir(exist_ok=True)
@@ -58,4 +72,5 @@ def run(command: str, folder: Path, *, seconds: float = 300, **environment: str)
         timeout=seconds,
     )
     assert ended.returncode == 0, f"{command}\n{ended.stdout}{ended.stderr}"
+    assert not find_script_warnings(ended.stderr), ended.stderr
     return ended.stdout + ended.stderr

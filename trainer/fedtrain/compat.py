@@ -5,9 +5,12 @@ to it would succeed without any effect, so each access checks that the name exis
 imports none of the libraries.
 """
 
+import functools
 import importlib
+import inspect
 import re
 import sys
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -127,6 +130,44 @@ PREPARED_MODELS = PrivateName[list[Any]]("accelerate", "_models")
 
 # Lightning Fabric holds a model under both names. fedtrain only meets them in names of tensors.
 FABRIC_MODULES = ("_forward_module", "_original_module")
+
+# Functions for which torch has no hook, as (module, class or "", function)
+SAMPLER_PASSES = [
+    ("torch.utils.data", name, "__iter__")
+    for name in ("DistributedSampler", "RandomSampler", "WeightedRandomSampler")
+]
+SCHEDULER_STEPS = [
+    ("torch.optim.lr_scheduler", name, "step")
+    for name in ("LRScheduler", "ReduceLROnPlateau", "CosineAnnealingWarmRestarts")
+]
+SPLIT_ORDERS = [("torch.utils.data.dataset", "", "randperm")]  # only `random_split` calls it
+
+
+def observe_calls(functions: Iterable[tuple[str, str, str]], hook: Callable[..., Any]) -> None:
+    """Call `hook(result, *args, **kwargs)` after each call of `functions`, from now on.
+
+    As with torch's own hooks, a value other than None replaces the result. A function that the
+    imported library no longer has is left out.
+    """
+    for module, kind, name in functions:
+        owner: Any = sys.modules.get(module)
+        if kind:
+            owner = getattr(owner, kind, None)
+        function = getattr(owner, "__dict__", {}).get(name)
+        if inspect.isfunction(function) or inspect.isbuiltin(function):
+            setattr(owner, name, _add_hook(function, hook))
+        else:
+            log(f"a check of the script is off, because {name} of {kind or module} has changed")
+
+
+def _add_hook(function: Callable[..., Any], hook: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        result = function(*args, **kwargs)
+        replacement = hook(result, *args, **kwargs)
+        return result if replacement is None else replacement
+
+    return call
 
 
 def require_version(library: str, version: str, fault: str) -> None:

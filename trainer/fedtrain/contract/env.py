@@ -47,6 +47,9 @@ CONFIRM_UNIT_ENV = "CONFIRM_PRIVACY_UNIT"
 """The uid of a training that the owner of the data lets continue after `PrivacyUnitUnconfirmed`.
 At a site, `fedtrain consent` sets it, and the coordinator cannot."""
 
+SCRIPT_CHECKS_ENV = "SCRIPT_CHECKS"
+"""Set it to 0 in `trainer.env` to turn off the warnings about a script's habits."""
+
 IDENTITY_ENV = "FEDTRAIN_IDENTITY"
 """Folder with the participant's secret key and its roster; see `fedtrain.identity`."""
 

@@ -1,4 +1,4 @@
-"""The warnings that a hosted pod may add to the result of a round that it has trained.
+"""The warnings that a hosted pod may add to the result of a round or of an evaluation.
 
 Each is a fixed reason, which the operator puts into words, so no text of a script leaves its pod.
 They are not in the receipt, which is all that a site sends.
@@ -15,4 +15,45 @@ NO_IMAGES = "NoImages"
 RECORDS_REPEATED = "RecordsRepeated"
 """At this round's speed, `recipe.duration` takes a language model beyond `MOST_EPOCHS`."""
 
-RESULT_WARNINGS = (REFERENCE_DIFFERS, NO_IMAGES, RECORDS_REPEATED)
+
+SAME_BATCHES = "SameBatches"
+FEWER_STEPS = "FewerSteps"
+SCHEDULE_RESTARTS = "ScheduleRestarts"
+SPLIT_CHANGES = "SplitChanges"
+RANKS_DIFFER = "RanksDiffer"
+SCORES_DIFFER = "ScoresDiffer"
+
+SCRIPT_WARNINGS = {
+    SAME_BATCHES: (
+        "the rounds shuffle alike and end within an epoch, so the other records are never trained "
+        "on; begin each round with `sampler.seed = rnd.seed` for a DistributedSampler (in "
+        "Lightning, pass your own), `loader.set_epoch(rnd.seed)` for Accelerate's seedable "
+        "sampler, or else `generator.manual_seed(rnd.seed)` for a generator that you pass to the "
+        "DataLoader"
+    ),
+    FEWER_STEPS: (
+        "the script takes far fewer optimizer steps than in its first round; if it counts steps or "
+        "epochs, reset the counter inside the loop over rounds, as in `step = 0`"
+    ),
+    SCHEDULE_RESTARTS: (
+        "the learning rate schedule restarts in every round, after a single step or while still "
+        "warming up; create it inside the loop as `LambdaLR(optimizer, lambda step: "
+        "scale(step + (rnd.number - 1) * steps_per_round))`, or use `hf.train_across_rounds` for a "
+        "Transformers Trainer"
+    ),
+    SPLIT_CHANGES: (
+        "random_split gives other parts than in an earlier task, so test records get trained on; "
+        "write `random_split(data, sizes, generator=torch.Generator().manual_seed(0))`"
+    ),
+    RANKS_DIFFER: (
+        "the ranks ended with different weights, and only rank 0's are sent; train through "
+        "`DistributedDataParallel(model)`, or set `trainer.processesPerNode: 1`"
+    ),
+    SCORES_DIFFER: (
+        "the ranks returned different scores, and only rank 0's are reported; evaluate all records "
+        "on every rank, or add up their sums and counts with `torch.distributed.all_reduce(totals)`"
+    ),
+}
+"""The words for each habit of a script that goes wrong in rounds, for its log and the operator."""
+
+RESULT_WARNINGS = (REFERENCE_DIFFERS, NO_IMAGES, RECORDS_REPEATED, *SCRIPT_WARNINGS)

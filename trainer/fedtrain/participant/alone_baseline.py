@@ -153,6 +153,9 @@ class _LocalSession(Session):
 
     store: _LocalStore
 
+    def _begin_checks(self) -> None:
+        """The federation's own rounds have already given the warnings about this script."""
+
     def _load(self) -> None:
         store = self.store
         if store.previous is None:

@@ -69,6 +69,7 @@ class Checkpointer:
     secret: str = ""
     frozen: "FrozenBase | None" = None
     stopped: bool = False
+    has_resumed: bool = False
     data: str | None = None
     """A recipe's digest of its files and of how it reads them. Only checkpoints may contain it."""
     _folder: Path | None = None
@@ -260,6 +261,7 @@ class Checkpointer:
             except CheckpointError as error:
                 self.ranks.log(f"ignoring the checkpoint of step {folder.name}: {error}")
                 continue
+            self.has_resumed = True
             progress = dict(saved.metadata["progress"])
             # With a privacy budget, the script's progress may hold losses, which have no noise.
             is_private = self.task is not None and self.task.budget is not None

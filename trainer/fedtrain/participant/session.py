@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint.optimizer_state import OptimizerState
+from fedtrain.checkpoint.round_state import SavedTensors
 from fedtrain.checkpoint.user_state import State
 from fedtrain.contract import ParticipantTask, Role, Stage, strategy_info
 from fedtrain.distributed import checkpoint_sync
@@ -35,6 +36,7 @@ from fedtrain.participant.publishing.submission import Submission
 from fedtrain.participant.round import Round, Submit
 from fedtrain.participant.sample_answers import SampleAnswers
 from fedtrain.participant.scaffold import ControlVariates, has_saved_control
+from fedtrain.participant.script_checks.checks import ScriptChecks, is_checked
 from fedtrain.participant.submit_checks import (
     check_submissions,
     clean_metrics,
@@ -100,6 +102,8 @@ class Session:
     """The same as `private`, if this participant adds all the noise."""
     loaded: Weights | None = None
     secret: str = ""
+    checkpointer: Checkpointer | None = None
+    checks: ScriptChecks | None = None
 
     def run(self, evaluate: Evaluate | None) -> Iterator[Round]:
         """Publish the untrained model, evaluate or train, as the task's role says.
@@ -124,10 +128,19 @@ class Session:
         self._compare_frozen(has_digest=base_files is not None)
         self.optimizer_state.reset()
         self._seed_generators()
-        if role is Role.EVALUATE:
-            self.evaluate(evaluate)
-        else:
-            yield from self.train(evaluate)
+        self._begin_checks()
+        try:
+            if role is Role.EVALUATE:
+                self.evaluate(evaluate)
+            else:
+                yield from self.train(evaluate)
+        finally:
+            if self.checks is not None:
+                self.checks.stop()
+
+    def _begin_checks(self) -> None:
+        if is_checked(self.store.task, self.model):
+            self.checks = ScriptChecks(self.store.task, self.ranks)
 
     def _check_privacy(self) -> None:
         """Check that the task's budget covers the script, or that the task may run without one."""
@@ -222,6 +235,9 @@ class Session:
         task = self.store.task
         final = task.role is Role.PERSONALIZE
         number = task.round + 1 if final else task.round
+        self.checkpointer = Checkpointer(
+            task, self.model, self.ranks, self._restart_round, self.secret, self.frozen
+        )
         return Round(
             number=number,
             participant=task.participant,
@@ -231,9 +247,7 @@ class Session:
             state=self.state,
             final=final,
             unit=task.unit,
-            _checkpointer=Checkpointer(
-                task, self.model, self.ranks, self._restart_round, self.secret, self.frozen
-            ),
+            _checkpointer=self.checkpointer,
             _proximal=proximal,
             _personal=self.layers.personal,
             _submit=submit,
@@ -268,13 +282,27 @@ class Session:
     def submit(self, result: Submission | FedtrainError) -> None:
         """Compare the submissions of all ranks, and publish the update; collective."""
         submission = self._gather_submission(result)
+        self._check_script()
         if self.local is not None:
             submission = self._spend_budget(submission, self.local)
         self.optimizer_state.save(self.store.task)
-        control = () if self.control is None else (replace(self.control, length=submission.length),)
-        saved = (*self.layers.saved, *control)
-        self.publish(lambda: self.store.publish_update(self.weights, submission, self.state, saved))
+
+        # These tensors stay with the participant, and are saved together with the update.
+        saved: list[SavedTensors] = list(self.layers.saved)
+        if self.control is not None:
+            control = replace(self.control, length=submission.length)
+            saved.append(control)
+
+        def write_update() -> str:
+            return self.store.publish_update(self.weights, submission, self.state, saved)
+
+        self.publish(write_update)
         self.published = True
+
+    def _check_script(self) -> None:
+        """Warn of the script's habits in the round that it has just trained; collective."""
+        if self.checks is not None and self.checkpointer is not None:
+            self.checks.check_round(self.weights, is_resumed=self.checkpointer.has_resumed)
 
     def _spend_budget(self, submission: Submission, private: "LocalRound") -> Submission:
         """Confirm the round in the privacy ledger; return the submission without its metrics.
@@ -345,6 +373,8 @@ class Session:
         if task.budget is None:
             submission = self._measure(evaluate)
             submission = replace(submission, seconds=time.monotonic() - started)
+            if self.checks is not None:
+                self.checks.check_evaluation(submission.metrics)
         else:
             _check_evaluate(evaluate)
             numbers = attrgetter("metrics", "samples", "counts")

@@ -19,6 +19,12 @@ def leave(reason: str) -> None:
         log(f"cannot report the warning {reason}: {error}")
 
 
+def has_warning() -> bool:
+    """Whether the current task has already left the one warning that its result can have."""
+    prefix = os.environ.get(OUTCOME_ENV)
+    return prefix is not None and any(Path(f"{prefix}-{one}").exists() for one in RESULT_WARNINGS)
+
+
 def collect(result: Mapping[str, Any], prefix: Path | str | None) -> dict[str, Any]:
     """`result` with the warning that was left at `prefix`, which later tasks do not repeat."""
     for reason in RESULT_WARNINGS:

@@ -35,7 +35,7 @@ from fedoperator.rounds.participants import quarantine, weight_warning
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation_only
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.rounds.status import outlook, round_warnings
+from fedoperator.rounds.status import outlook, round_warnings, script_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
 from fedoperator.verdicts import (
@@ -314,6 +314,8 @@ def _describe_problems(
             yield "Mean update", f"norm {stats.mean_norm:.3g} in round {number}, {share}"
         for _, message in round_warnings.detect(published.status):
             yield "Warning", f"round {number}: {message}"
+    for message in script_warnings.detect_latest(records).values():
+        yield "Warning", message
     if unequal := weight_warning.get_message(status):
         yield "Warning", unequal
     spoiled = [round_warnings.describe_not_finite(r.spec.round, r.status) for r in records]

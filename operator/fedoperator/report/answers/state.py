@@ -14,7 +14,7 @@ from fedoperator.report.html.widgets import Tone
 from fedoperator.report.text import activity, result_text
 from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.privacy import readiness
-from fedoperator.rounds.status import conditions, round_warnings
+from fedoperator.rounds.status import conditions, round_warnings, script_warnings
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, has_result
 
@@ -209,6 +209,7 @@ def _list_warnings(figures: ReportData) -> Iterator[str]:
         yield status.unconfirmed_target
     if unequal := weight_warning.get_message(status):
         yield unequal
+    yield from script_warnings.detect_latest(figures.trained).values()
     if (published := round_warnings.find_newest(figures.trained)) is not None:
         for _, message in round_warnings.detect(published.status):
             yield f"round {published.spec.round}: {message}"

@@ -59,7 +59,7 @@ def trim_result(role: Role, result: Mapping[str, Any] | None) -> Mapping[str, An
         "colluders": parse_count,
         contract.WITHOUT_NOISE_KEY: _parse_flag,
     }
-    if role is Role.TRAIN:
+    if role in (Role.TRAIN, Role.EVALUATE):
         readers = {**readers, WARNING_KEY: _parse_warning}
     if role is Role.SCORE:
         readers = {**readers, "labels": str}

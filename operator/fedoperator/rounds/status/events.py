@@ -25,7 +25,7 @@ from fedoperator.rounds.participants import absence, quarantine, weight_warning
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation, scoring, target, totals
-from fedoperator.rounds.status import output_status, round_warnings
+from fedoperator.rounds.status import output_status, round_warnings, script_warnings
 from fedoperator.verdicts import by_label, coverage, direction, result
 from fedtrain.contract import count_alone_rounds
 
@@ -66,6 +66,7 @@ def build_events(
             more = len(rnd.spec.invited) - 10
             text = f"round {number} begins with {names}" + (f" and {more} more" if more > 0 else "")
             found.append(Event(reason="RoundStarted", message=text))
+    found.extend(_script_events(rounds_before, rounds_after))
     found.extend(weight_warning.list_events(before, after))
     found.extend(_result_events(spec, before, after))
     if not before.metrics:
@@ -149,6 +150,12 @@ def _result_events(
     if succeeds and spec.delivers_best and after.result is None:
         text = result.describe_fallback(spec)
         yield Event(reason=result.NOTHING_RANKED, message=text, warning=True)
+
+
+def _script_events(before: Rounds, after: Rounds) -> Iterator[Event]:
+    changed = [rnd for number, rnd in sorted(after.items()) if rnd is not before.get(number)]
+    for reason, message in script_warnings.detect_new(changed, before.values()):
+        yield Event(reason=reason, message=message, warning=True)
 
 
 def _unweighted_events(spec: TrainingSpec, before: Rounds, after: Rounds) -> Iterator[Event]:

@@ -1,0 +1,331 @@
+"""A habit that goes wrong in rounds is named, the advised line cures it, and nothing changes."""
+
+import json
+import subprocess
+from functools import partial
+from itertools import count, islice
+
+import pytest
+import torch
+from torch.optim import lr_scheduler
+from torch.utils.data import DataLoader, DistributedSampler, WeightedRandomSampler, random_split
+
+from fedtrain import compat, rounds
+from fedtrain.participant import recipe_reading
+from fedtrain.participant.script_checks import agreement, observer
+from fedtrain.supervisor import task_warnings
+from tests.support.docs import DOCS, blocks
+from tests.support.participant import habits
+from tests.support.participant.habits import RECORDS, build, play, train
+from tests.support.tiers import crossed, for_release
+
+PODS = ["PerRound", "Resident"]
+BATCHES = RECORDS.split(50)
+
+
+def sampled(cured=False, part=lambda loader, rnd: islice(loader, 2), batch=10):
+    model, optimizer = build()
+    sampler = DistributedSampler(RECORDS, num_replicas=2, rank=0)
+    loader = DataLoader(RECORDS, batch, sampler=sampler, drop_last=True)
+    for rnd in rounds(model):
+        if cured:
+            sampler.seed = rnd.seed
+        sampler.set_epoch(0)
+        train(model, optimizer, part(loader, rnd))
+        list(DataLoader(range(200), 100, shuffle=True))  # a validation
+        rnd.submit(samples=200)
+
+
+def generated(cured=False, weighted=False):
+    model, optimizer = build()
+    generator = torch.Generator()
+    sampler = WeightedRandomSampler([1] * 200, 20, generator=generator) if weighted else None
+    loader = DataLoader(RECORDS, 10, not weighted, sampler, generator=generator)
+    for rnd in rounds(model):
+        generator.manual_seed(rnd.seed if cured else 0)
+        train(model, optimizer, islice(loader, 2))
+        rnd.submit(samples=200)
+
+
+def counted(cured=False):
+    model, optimizer = build()
+    step = 0
+    for rnd in rounds(model):
+        if cured:
+            step = 0
+        while True:
+            train(model, optimizer, BATCHES[:1])
+            step += 1
+            if step >= 4:
+                break
+        rnd.submit(samples=200)
+
+
+def stepped(*steps):
+    model, optimizer = build()
+    for rnd in rounds(model):
+        train(model, optimizer, BATCHES[:1] * steps[rnd.number - 1])
+        rnd.submit(samples=200)
+
+
+def scheduled(create, each_step=False):
+    model, optimizer = build()
+    scheduler = create(optimizer)
+    for rnd in rounds(model):
+        train(model, optimizer, BATCHES, scheduler if each_step else None)
+        if not each_step:
+            scheduler.step()
+        rnd.submit(samples=200)
+
+
+def continued(scale, steps_per_round):
+    model, optimizer = build()
+    for rnd in rounds(model):
+        done = (rnd.number - 1) * steps_per_round
+        scheduler = lr_scheduler.LambdaLR(optimizer, lambda step, done=done: scale(step + done))
+        for _ in range(steps_per_round):
+            train(model, optimizer, BATCHES[:2])
+            scheduler.step()
+        rnd.submit(samples=200)
+
+
+def warmed_by_hand():
+    model, optimizer = build()
+    for rnd in rounds(model):
+        for step in range(3):
+            optimizer.param_groups[0]["lr"] = step / 100
+            train(model, optimizer, BATCHES[:1])
+        rnd.submit(samples=200)
+
+
+def split(cured=False):
+    def make_parts(_=None):
+        generator = torch.Generator().manual_seed(0) if cured else torch.default_generator
+        random_split(RECORDS, [0.8, 0.2], generator)
+        return {}
+
+    for rnd in rounds(build()[0], evaluate=make_parts):
+        make_parts()
+        rnd.submit(samples=200)
+
+
+def careless(before=lambda rnd: None):
+    model, optimizer = build()
+    scheduler = lr_scheduler.StepLR(optimizer, 1)
+    for rnd in rounds(model):
+        before(rnd)
+        data, _ = random_split(RECORDS, [0.8, 0.2])
+        loader = DataLoader(data, 10, sampler=DistributedSampler(data, 1, 0))
+        train(model, optimizer, (x + torch.rand(10, 2) for x in islice(loader, 2)))
+        scheduler.step()
+        rnd.submit(samples=200)
+
+
+MISTAKES = {
+    "sampler": (sampled, "SameBatches"),
+    "generator": (generated, "SameBatches"),
+    "weighted": (partial(generated, weighted=True), "SameBatches"),
+    "a step in each epoch": (partial(stepped, 8, 2, 2), "FewerSteps"),
+    "decay": (partial(scheduled, lambda o: lr_scheduler.StepLR(o, 1)), "ScheduleRestarts"),
+    "late decay": (partial(scheduled, lambda o: lr_scheduler.StepLR(o, 30)), "ScheduleRestarts"),
+    "warm-up": (partial(scheduled, lr_scheduler.LinearLR, True), "ScheduleRestarts"),
+    "warm-up by hand": (warmed_by_hand, "ScheduleRestarts"),
+    "split": (split, "SplitChanges"),
+}
+CURES = {
+    "sampler": partial(sampled, cured=True),
+    "generator": partial(generated, cured=True),
+    "counter": partial(counted, cured=True),
+    "decay": partial(continued, lambda step: 0.7**step, 1),
+    "late decay": partial(continued, lambda step: 0.1 ** (step // 30), 1),
+    "warm-up": partial(continued, lambda step: step / 100, 2),
+    "split": partial(split, cured=True),
+}
+HARMLESS = {
+    "whole epochs": partial(sampled, part=lambda loader, _: islice(loader, 3), batch=32),
+    "skipping": partial(sampled, part=lambda x, r: islice(x, 2 * r.number - 2, 2 * r.number)),
+    "a look at one batch": partial(sampled, part=lambda x, _: [next(iter(x)), *BATCHES][1:]),
+    "a short last round": partial(stepped, 8, 8, 2),
+    "one step in every round": partial(stepped, 1, 1, 1),
+    "a whole schedule": partial(scheduled, lambda o: lr_scheduler.StepLR(o, 4), True),
+    "a short warm-up": partial(scheduled, lambda o: lr_scheduler.LinearLR(o, total_iters=3), True),
+}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("name", "pods"), crossed(list(MISTAKES), PODS))
+def test_a_mistake_is_named_by_round_three(name, pods, tmp_path):
+    script, reason = MISTAKES[name]
+    played = play(script, tmp_path, pods)
+    assert (played.warnings, played.reported[-1]) == ([reason], reason)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("name", "pods"), crossed(list(CURES), PODS))
+def test_the_advised_line_cures_it(name, pods, tmp_path):
+    assert play(CURES[name], tmp_path, pods).warnings == []
+
+
+@pytest.mark.parametrize("name", HARMLESS)
+def test_a_harmless_habit_gets_no_warning(name, tmp_path):
+    assert play(HARMLESS[name], tmp_path).warnings == []
+
+
+@pytest.mark.parametrize(("pods", "reason"), [("PerRound", None), ("Resident", "FewerSteps")])
+def test_a_counter_above_the_loop_is_a_mistake_only_in_resident_pods(pods, reason, tmp_path):
+    assert play(counted, tmp_path, pods).reported == [None, reason, reason]
+
+
+@pytest.mark.parametrize(("step", "expected"), [(0, []), (1, ["SplitChanges"])])
+def test_a_split_above_the_loop_must_be_the_same_in_each_process(step, expected, tmp_path):
+    seeds = count(0, step)
+
+    def script():
+        torch.manual_seed(next(seeds))
+        parts = random_split(RECORDS, [0.8, 0.2])
+        for rnd in rounds(build()[0]):
+            rnd.submit(samples=len(parts[0]))
+
+    assert play(script, tmp_path).warnings == expected
+
+
+@pytest.mark.thorough
+def test_the_scripts_of_the_guide_get_no_warning(tmp_path):
+    texts = [text for _, text in blocks(DOCS / "how-to/script.md", "python")]
+    (resuming,) = (text for text in texts if "rnd.resume" in text)
+    beginning = texts[0].partition("for rnd in")[0]
+    for name, text in (("first", texts[0]), ("resuming", beginning + resuming)):
+        assert play(partial(exec, text, {}), tmp_path / name, "Resident").warnings == []
+
+
+def test_an_evaluation_reports_another_split_than_the_training_had(tmp_path):
+    assert play(split, tmp_path, tasks=[{}, {"role": "evaluate"}]).reported[1] == "SplitChanges"
+
+
+def test_a_second_attempt_may_repeat_its_round(tmp_path):
+    assert play(careless, tmp_path, tasks=[{}, {"round": 1, "attempt": 2}]).warnings == []
+
+
+def test_new_parameters_may_shorten_the_rounds(tmp_path):
+    tasks = [{}, {"parameters": {"steps": 1}}]
+    assert play(partial(stepped, 4, 1), tmp_path, tasks=tasks).warnings == []
+
+
+@pytest.mark.thorough
+def test_the_last_step_of_a_resumed_round_is_no_collapse(tmp_path):
+    def script():
+        model, optimizer = build()
+        for rnd in rounds(model):
+            for step in range(rnd.resume(every=3).get("step", 0), 4):
+                train(model, optimizer, BATCHES[:1])
+                rnd.step(step=step + 1)
+                if (rnd.number, step) == (2, 2):
+                    raise InterruptedError
+            rnd.submit(samples=200)
+
+    played = play(script, tmp_path, tasks=[{}, {}, {"round": 2, "attempt": 2}])
+    assert "resuming after step 3" in played.log
+    assert played.warnings == []
+
+
+def test_each_task_reports_a_new_reason_and_leaves_room_for_another_warning(tmp_path):
+    def warn(rnd):
+        if rnd.number == 2:
+            task_warnings.leave("ReferenceDiffers")
+
+    played = play(partial(careless, warn), tmp_path, tasks=[{}] * 6)
+    reasons = ["SplitChanges", "SameBatches", "ScheduleRestarts"]
+    assert played.reported == [None, "ReferenceDiffers", *reasons, "SplitChanges"]
+    assert [played.log.count(reason) for reason in reasons] == [5, 5, 5]
+
+
+@pytest.mark.promise
+def test_the_checks_change_neither_the_update_nor_the_receipt(tmp_path, monkeypatch):
+    checked = play(careless, tmp_path / "on")
+    monkeypatch.setenv("SCRIPT_CHECKS", "0")
+    unchecked = play(careless, tmp_path / "off")
+    assert (len(checked.warnings), unchecked.warnings) == (3, [])
+    for one, other in zip(checked.receipts, unchecked.receipts, strict=True):
+        assert one | {"seconds": 0} == other | {"seconds": 0}
+
+
+@pytest.mark.promise
+def test_a_private_round_reports_nothing_and_logs_what_no_record_affects(tmp_path):
+    def script():
+        model = torch.nn.Linear(2, 1)
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+        for rnd in rounds(model):
+            random_split(RECORDS[rnd.number :], [0.5, 0.5])
+            plan = {"patients": None, "batch": 10, "steps": 2}
+            plan["scheduler"] = lr_scheduler.LinearLR(optimizer)
+            rnd.train_privately(model, optimizer, RECORDS, loss=lambda m, x: m(x).sum(), **plan)
+            rnd.submit(samples=200)
+
+    task = {"budget": {"epsilon": 3, "delta": 1e-5, "rounds": 2}}
+    played = play(script, tmp_path, tasks=[task, task])
+    assert (played.warnings, played.reported) == (["SplitChanges"], [None, None])
+
+
+def test_a_recipe_is_not_checked(tmp_path):
+    with recipe_reading.declare(1):
+        assert play(careless, tmp_path).warnings == []
+    assert not list(tmp_path.rglob("checks-*"))
+
+
+@pytest.mark.parametrize("damage", ["folder", "{", "[]", '{"trace": {}, "round": "x"}', "torch"])
+def test_a_broken_check_does_not_fail_the_round(damage, tmp_path, monkeypatch):
+    def spoil(rnd):
+        file = rnd.scratch.parent / "checks-train.json"
+        if damage == "torch":
+            monkeypatch.setattr(observer, "_count_shuffled", lambda sampler: sampler.renamed)
+        elif damage == "folder":
+            file.mkdir(exist_ok=True)
+        else:
+            file.write_text(damage)
+
+    played = play(partial(careless, spoil), tmp_path, tasks=[{}, {}])
+    assert played.reported == [None, None]
+    assert ("was skipped" in played.log) == (damage not in ("{", "[]"))
+
+
+def test_a_function_that_torch_no_longer_has_is_not_observed(capsys):
+    gone = [("torch.moved", "", "f"), ("torch", "Moved", "f"), ("torch", "", "moved")]
+    compat.observe_calls(gone, print)
+    assert capsys.readouterr().err.count("is off") == 3
+    assert not hasattr(torch, "moved")
+
+
+@pytest.mark.parametrize("other", [{}, {"loss": 0}, {"loss": 1.001}, {"loss": 1, "glossary": 5}])
+def test_placeholders_rounding_and_other_metrics_are_no_disagreement(other):
+    assert not agreement.has_other_scores([{"loss": 1, "glossary": 1}, other])
+
+
+@for_release
+def test_a_compiled_step_is_not_compiled_again(tmp_path):
+    def script():
+        model, optimizer = build()
+        step = torch.compile(lambda: optimizer.step(), backend="eager")
+        for rnd in rounds(model):
+            with torch.compiler.set_stance("fail_on_recompile" if rnd.number > 1 else "default"):
+                for batch in BATCHES:
+                    model(batch).sum().backward()
+                    step()
+            rnd.submit(samples=200)
+
+    assert play(script, tmp_path, "Resident").warnings == []
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("pods", "cases"),
+    [("Resident", 5), *(pytest.param(pods, None, marks=for_release) for pods in PODS)],
+)
+def test_two_ranks_are_told_only_of_their_mistakes(pods, cases, forkrun, tmp_path):
+    names = list(habits.ON_TWO_RANKS)[:cases]
+    command = [*forkrun(2), habits.__file__, str(tmp_path), pods, *names]
+    subprocess.run(command, check=True, timeout=240)
+    mistakes = {"no DDP": ["RanksDiffer", "ScoresDiffer"], "seedable": ["SameBatches"]}
+    if pods == "PerRound":  # a resident process keeps drawing from its generator
+        mistakes["Accelerate"] = ["SameBatches"]
+    found = json.loads((tmp_path / "warnings.json").read_text())
+    assert found == {name: mistakes.get(name, []) for name in names}

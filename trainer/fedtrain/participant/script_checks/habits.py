@@ -1,0 +1,117 @@
+"""Decides from what a script did in two tasks whether it has a habit that goes wrong in rounds."""
+
+import hashlib
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from fedtrain.contract import FEWER_STEPS, SAME_BATCHES, SCHEDULE_RESTARTS
+from fedtrain.participant.script_checks.history import History, Splits, Trace
+
+HEAD = 16
+"""How many of its first indices identify an order."""
+
+_WHOLE_EPOCH = 0.9
+"""The share of the records that counts as an epoch, whose last batch may be dropped."""
+
+_FEWEST_ORDERS = 10**6
+"""With fewer possible orders, two rounds could begin alike by chance."""
+
+_COLLAPSE = 4
+
+
+@dataclass(slots=True)
+class Pass:
+    """One iteration over a sampler that shuffles `size` records."""
+
+    size: int
+    head: list[int] = field(default_factory=list)
+    drawn: int = 0
+    steps: int = 0
+    """The optimizer steps that directly followed a draw, which a validation has none of."""
+
+
+@dataclass(slots=True)
+class Rates:
+    """The course of the learning rate over a round's steps."""
+
+    first: float
+    last: float
+    is_rising: bool = False
+    has_fallen: bool = False
+
+    def add(self, rate: float) -> None:
+        self.is_rising = rate > self.last
+        self.has_fallen |= rate < self.last
+        self.last = rate
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Advance:
+    """The latest step of a scheduler, which followed `steps` optimizer steps."""
+
+    steps: int
+    position: float
+    is_first: bool
+    is_function: bool
+    """Whether the rate is any function of the step, which may include the round's number."""
+
+
+def fingerprint(value: object) -> str:
+    return hashlib.sha256(repr(value).encode()).hexdigest()[:16]
+
+
+def summarize_order(passes: Sequence[Pass], steps: int) -> tuple[str | None, int]:
+    """`Trace.order` and `Trace.drawn` of a round with these passes and optimizer steps."""
+    if steps:
+        passes = [one for one in passes if one.steps]
+    # A look at one batch before a loop without a sampler is followed by a step too.
+    if not passes or sum(one.steps for one in passes) < min(steps, 2):
+        return None, 0
+    size = max(passes, key=lambda one: one.drawn).size
+    lengths: dict[tuple[int, ...], int] = {}
+    for one in passes:
+        if one.size == size:
+            head = tuple(one.head)
+            lengths[head] = max(one.drawn, lengths.get(head, 0))
+    drawn = sum(lengths.values())
+    if drawn >= _WHOLE_EPOCH * size or math.perm(size, min(drawn, HEAD)) < _FEWEST_ORDERS:
+        return None, 0
+    return fingerprint(sorted(lengths)), drawn
+
+
+def summarize_schedule(rates: Rates, following: float, advance: Advance | None) -> str | None:
+    """`Trace.schedule` of a round that leaves its optimizer with the rate `following`."""
+    if advance is not None and advance.is_first:
+        is_flat = advance.is_function and following == rates.first
+        if not is_flat:
+            return fingerprint([rates.first, advance.position])
+    # A scheduler sets the next rate after a step, and a hand-written schedule before the next one.
+    is_rising = rates.is_rising if advance is None else following > rates.last
+    if is_rising and not rates.has_fallen:
+        return fingerprint(rates.first)
+    return None
+
+
+def compare_rounds(history: History, trace: Trace) -> Iterator[str]:
+    """The reasons to warn of a round, given the earlier ones."""
+    previous = history.trace
+    # A script that skips the records of earlier rounds draws more each time.
+    if trace.order and trace.order == previous.order and trace.drawn <= previous.drawn:
+        yield SAME_BATCHES
+    # One short round may be the rest of a plan. Steps that are compiled or replayed count as none.
+    few = history.first_steps / _COLLAPSE
+    if 0 < trace.steps <= few and (trace.steps == 1 or previous.steps <= few):
+        yield FEWER_STEPS
+    if trace.schedule and trace.schedule == previous.schedule:
+        yield SCHEDULE_RESTARTS
+
+
+def has_other_split(earlier: Splits, splits: Splits) -> bool:
+    """Whether a task has split some data differently, and not just more or less often."""
+    for name in earlier.keys() & splits.keys():
+        before = set(earlier[name])
+        now = set(splits[name])
+        if before - now and now - before:
+            return True
+    return False
