@@ -417,3 +417,12 @@ def test_a_warning_is_in_the_termination_message_but_not_in_the_receipt(
     ended = exchange.run(mark + numpy_script, task := exchange.train())
     assert ended.message.result["warning"] == "ReferenceDiffers"
     assert "Reference" not in (exchange.root / task.output / "receipt.json").read_text()
+
+
+def test_a_second_warning_is_not_carried_into_the_next_task(tmp_path: Path) -> None:
+    from fedtrain.supervisor import task_warnings
+
+    for reason in ("NoImages", "RecordsRepeated"):
+        (tmp_path / f"outcome-{reason}").touch()
+    results = [task_warnings.collect({}, tmp_path / "outcome") for _ in range(2)]
+    assert results == [{"warning": "NoImages"}, {}]

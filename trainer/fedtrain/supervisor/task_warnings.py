@@ -21,15 +21,18 @@ def leave(reason: str) -> None:
 
 def has_warning() -> bool:
     """Whether the current task has already left the one warning that its result can have."""
-    prefix = os.environ.get(OUTCOME_ENV)
-    return prefix is not None and any(Path(f"{prefix}-{one}").exists() for one in RESULT_WARNINGS)
+    return bool(_list_reasons(os.environ.get(OUTCOME_ENV)))
 
 
 def collect(result: Mapping[str, Any], prefix: Path | str | None) -> dict[str, Any]:
-    """`result` with the warning that was left at `prefix`, which later tasks do not repeat."""
-    for reason in RESULT_WARNINGS:
-        mark = Path(f"{prefix}-{reason}")
-        if prefix is not None and mark.exists():
-            mark.unlink()
-            return {**result, WARNING_KEY: reason}
-    return dict(result)
+    """`result` with one of the warnings that were left at `prefix`; later tasks get none."""
+    reasons = _list_reasons(prefix)
+    for reason in reasons:
+        Path(f"{prefix}-{reason}").unlink()
+    return {**result, WARNING_KEY: reasons[0]} if reasons else dict(result)
+
+
+def _list_reasons(prefix: Path | str | None) -> list[str]:
+    if prefix is None:
+        return []
+    return [reason for reason in RESULT_WARNINGS if Path(f"{prefix}-{reason}").exists()]
