@@ -12,8 +12,8 @@
 #
 # `make images` gives them the labels of a release.
 #
-# Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do. The controller
-# also needs apt, and without it the trainer has only the base's C compiler. Everything is in
+# Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do. Without apt, the
+# images have only the base's C compiler, and the compiled kernel only if that is gcc. Everything is in
 # one virtual environment, so `python` and `torchrun` mean the same on each of them. What is large
 # and seldom changes comes first, our own code last: a change of it moves less than a megabyte.
 ARG BASE=python:3.11-slim-bookworm
@@ -27,14 +27,19 @@ ENV PATH=/opt/fedtrain/bin:$PATH \
 RUN python3 -m compileall -q -j 0 -x '/(tests?|site-packages)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 WORKDIR /workspace
+# Scripts write to their working directory, and a pod may run as any user. As in /tmp, that user
+# cannot replace the files that an image has put there.
+RUN chmod 1777 /workspace
 
 
-# The optional compiled kernel; of this stage only the library goes into an image.
+# The optional compiled kernel; of this stage only the folder /kernel goes into an image.
 FROM ${BASE} AS kernel
-RUN apt-get update -q \
- && apt-get install -q -y --no-install-recommends gcc libc6-dev
+RUN if command -v apt-get; then \
+      apt-get update -q \
+   && apt-get install -q -y --no-install-recommends gcc libc6-dev; \
+    fi
 COPY trainer/fedtrain/kernel/kernel.c trainer/fedtrain/kernel/compiler.py /kernel/
-RUN CC=gcc python3 /kernel/compiler.py
+RUN if command -v gcc; then CC=gcc python3 /kernel/compiler.py; fi
 
 
 # The controller's packages, on which the tests also build an image without torch.
@@ -57,7 +62,7 @@ RUN python3 -m venv /opt/fedtrain \
 FROM packages AS controller
 COPY operator/fedoperator /opt/fedtrain/code/fedoperator
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
-COPY --from=kernel /kernel/libkernel.so /opt/fedtrain/code/fedtrain/kernel/
+COPY --from=kernel /kernel/ /opt/fedtrain/code/fedtrain/kernel/
 RUN python -m compileall -q /opt/fedtrain/code
 # A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
 ENV HOME=/tmp LOGNAME=fedtrain
@@ -142,6 +147,7 @@ RUN printf '#!/bin/sh\nexec /opt/fedtrain/bin/python -P -m fedoperator.cli "$@"\
  && mkdir /var/lib/fedtrain
 COPY operator/fedoperator /opt/fedtrain/code/fedoperator
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
+COPY --from=kernel /kernel/ /opt/fedtrain/code/fedtrain/kernel/
 RUN python -m compileall -q /opt/fedtrain/code
 # A site refuses to keep its ledger where it would vanish with the container. There is no VOLUME,
 # because `--rm` deletes the anonymous volume that it would make.
@@ -171,6 +177,7 @@ COPY constraints.txt /opt/fedtrain/
 RUN test -z "$TORCH" || sh /opt/fedtrain/other-torch.sh constrain /opt/fedtrain/constraints.txt
 RUN echo /opt/fedtrain/code > "$(echo /opt/fedtrain/lib/python3.*/site-packages)/fedtrain.pth"
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
+COPY --from=kernel /kernel/ /opt/fedtrain/code/fedtrain/kernel/
 RUN python -m compileall -q /opt/fedtrain/code
 # A pod may run as a user that /etc/passwd does not know, and libraries ask for both.
 ENV HOME=/tmp LOGNAME=fedtrain
@@ -208,6 +215,7 @@ RUN printf '#!/bin/sh\nexec /opt/fedtrain/bin/python -P -m fedoperator.cli "$@"\
  && mkdir /var/lib/fedtrain
 COPY operator/fedoperator /opt/fedtrain/code/fedoperator
 COPY trainer/fedtrain /opt/fedtrain/code/fedtrain
+COPY --from=kernel /kernel/ /opt/fedtrain/code/fedtrain/kernel/
 RUN python -m compileall -q /opt/fedtrain/code
 # A site refuses to keep its ledger where it would vanish with the container. There is no VOLUME,
 # because `--rm` deletes the anonymous volume that it would make.

@@ -251,7 +251,7 @@ def test_the_images_with_torch_have_a_compiler_and_find_a_mounted_driver():
 def test_all_images_have_the_bytecode_of_the_standard_library(tmp_path):
     assert "\nFROM common AS packages\n" in DOCKERFILE
     assert "\nFROM common AS torch\n" in DOCKERFILE
-    (command,) = re.findall(r"^RUN (.*)", stage("common").replace("\\\n", ""), re.M)
+    (command,) = re.findall(r"^RUN (python3 .*)", stage("common").replace("\\\n", ""), re.M)
     path = os.pathsep.join([str(Path(sys.prefix, "bin")), os.defpath])
     # Only compileall writes bytecode now, and into a folder of this test.
     variables = {"PYTHONDONTWRITEBYTECODE": "1", "PYTHONPYCACHEPREFIX": str(tmp_path)}
@@ -259,3 +259,15 @@ def test_all_images_have_the_bytecode_of_the_standard_library(tmp_path):
     compiled = tmp_path / Path(sysconfig.get_path("stdlib")).relative_to("/")
     for module in ("typing", "asyncio/tasks", "unittest/mock"):
         assert (compiled / f"{module}.{sys.implementation.cache_tag}.pyc").exists()
+
+
+@pytest.mark.parametrize("target", ["controller", "trainer", "recipes", "recipes-cpu"])
+def test_every_image_has_the_compiled_kernel(target):
+    """tests/e2e/test_readme.py loads it in a pod."""
+    assert "\nCOPY --from=kernel /kernel/ /opt/fedtrain/code/fedtrain/kernel/\n" in stage(target)
+
+
+def test_any_user_can_write_to_the_working_directory_of_the_documented_images():
+    assert "\nRUN chmod 1777 /workspace\n" in stage("common")
+    texts = [DOCKERFILE, *(file.read_text() for file in ROOT.glob("examples/*/Dockerfile"))]
+    assert set(re.findall(r"^WORKDIR (.*)", "".join(texts), re.M)) == {"/workspace"}
