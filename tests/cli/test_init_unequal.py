@@ -37,6 +37,13 @@ def test_similar_participants_do_not_pay_for_fine_tuning(init):
     assert read_spec()["recipe"]["learningRate"] == 0.001
 
 
+@pytest.mark.parametrize(("large", "has_claims"), [(80, False), (400, True)])
+def test_scratch_claims_that_are_not_needed_are_only_suggested(init, large, has_claims):
+    init(*write_files(large, 40))
+    assert {"scratch" in one for one in read_spec()["participants"]} == {has_claims}
+    assert ("add scratch" in Path("federation.yaml").read_text()) != has_claims
+
+
 @pytest.mark.parametrize(
     ("large", "flags", "shared", "own"),
     [

@@ -283,3 +283,11 @@ def test_a_limit_range_gives_requests_only_to_pods_in_its_cluster():
     defaults = {"requests.cpu": Decimal(1), "requests.memory": Decimal(GIB)}
     (warning,) = costs.warn_of_missing_requests(spec, defaults)
     assert "the pods of south have" in warning
+
+
+@pytest.mark.parametrize(("pods", "when"), [("PerRound", "every round"), ("Resident", "restart")])
+def test_it_says_what_the_lack_of_a_scratch_claim_costs(plan, pods, when):
+    participants = [a_participant("north"), {"name": "south", "data": {"claimName": "south"}}]
+    (warning,) = read(plan, adapters={}, pods=pods, participants=participants)["remarks"]
+    assert "no scratch claim for south." in warning
+    assert when in warning

@@ -277,6 +277,10 @@ def render(result: SplitResult, choices: Choices) -> str:
     if choices.epsilon is not None:
         comments["spec.recipe.epochs"] = "in each round of the baseline Alone"
         comments["spec.recipe.learningRate"] = "of the baseline Alone"
+    if not any("scratch" in one for one in spec["participants"]):
+        comments["spec.participants"] = (
+            "on a cluster, add scratch: {claimName: ...} to each, to keep tokens and checkpoints"
+        )
     if "metric" in spec.get("keep", {}):
         comments["spec.keep"] = "the main metric, because the answers are labels"
     if "learningRate" in spec.get("strategy", {}):
@@ -349,7 +353,7 @@ def _write_block(block: Mapping[str, Any], path: str, comments: Mapping[str, str
             yield _add_comment(f"{indent}{key}:", comment)
             yield from _write_block(value, f"{path}{key}.", comments)
         elif key == "participants":
-            yield f"{indent}{key}:"
+            yield _add_comment(f"{indent}{key}:", comment)
             for one in value:
                 own = comments.get(f"{path}{key}.{one['name']}")
                 if len(line := f"{indent}- {_write_value(one)}") <= _WIDTH:

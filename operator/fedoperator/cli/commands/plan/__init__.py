@@ -249,6 +249,7 @@ def run(options: argparse.Namespace) -> int:
         remarks += costs.warn_of_short_grace(spec, site, disk)
         remarks += costs.warn_of_little_memory(spec, site)
     remarks += costs.warn_of_missing_requests(spec, seen.defaults if seen else None)
+    remarks += costs.warn_of_missing_scratch(spec)
     remarks += bill.warn_of_restarts(spec, inputs)
     remarks += bill.warn_of_short_deadline(spec, seconds)
     remarks += costs.remind_of_resident_agents(spec)

@@ -124,6 +124,22 @@ def remind_of_resident_agents(spec: TrainingSpec) -> Iterator[str]:
         )
 
 
+def warn_of_missing_scratch(spec: TrainingSpec) -> Iterator[str]:
+    """`fedtrain run` gives everybody a scratch folder, so a rehearsal does not show this cost."""
+    names = [one.name for one in spec.participants if not one.has_scratch]
+    if spec.recipe is None or spec.only_evaluates or not names:
+        return
+    when = "whenever its pods restart" if spec.pods == "Resident" else "in every round"
+    if spec.pods != "Resident" and spec.evaluation and spec.recipe.data.hold_out:
+        when += " and evaluation"
+    yield (
+        f"warning: there is no scratch claim for {join_first(names, 3)}. On a cluster, such a "
+        f"participant tokenizes all its data {when}, which this plan does not count, and keeps the "
+        "tokens on the node's disk. It also saves no checkpoints, so an interrupted round starts "
+        "over; set participants[].scratch"
+    )
+
+
 def warn_of_short_grace(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[str]:
     seconds = round_time.time_checkpoint(spec, site, disk)
     names = []
