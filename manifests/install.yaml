@@ -4783,11 +4783,9 @@ spec:
                       properties:
                         name:
                           description: Name of the Secret.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                       required:
                       - name
@@ -4824,10 +4822,8 @@ spec:
                         name:
                           description: Name of the variable. Names that torchrun or fedtrain set are
                             not allowed.
-                          example: NCCL_DEBUG
                           maxLength: 128
                           pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
-                          title: name of an environment variable
                           type: string
                         value:
                           maxLength: 8192
@@ -4842,18 +4838,14 @@ spec:
                               properties:
                                 name:
                                   description: Name of the ConfigMap or Secret.
-                                  example: hospital-a-data
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                  title: name of a Kubernetes object
                                   type: string
                                 key:
                                   description: Key of the value in the ConfigMap or Secret.
-                                  example: token
                                   maxLength: 253
                                   pattern: ^[-._a-zA-Z0-9]+$
-                                  title: key
                                   type: string
                                 optional:
                                   type: boolean
@@ -4869,18 +4861,14 @@ spec:
                               properties:
                                 name:
                                   description: Name of the ConfigMap or Secret.
-                                  example: hospital-a-data
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                  title: name of a Kubernetes object
                                   type: string
                                 key:
                                   description: Key of the value in the ConfigMap or Secret.
-                                  example: token
                                   maxLength: 253
                                   pattern: ^[-._a-zA-Z0-9]+$
-                                  title: key
                                   type: string
                                 optional:
                                   type: boolean
@@ -4915,13 +4903,11 @@ spec:
                   nodes:
                     maximum: 1024
                     minimum: 1
-                    title: number of nodes
                     type: integer
                     description: Number of pods of one participant; 1 if left out.
                   processesPerNode:
                     maximum: 64
                     minimum: 1
-                    title: number of ranks
                     type: integer
                     description: 'Number of ranks in each pod. Default: one rank for each accelerator
                       in resources.limits, or one rank without accelerators. Network devices and amounts
@@ -4968,7 +4954,6 @@ spec:
                       properties:
                         key:
                           maxLength: 253
-                          title: text
                           type: string
                           description: 'Key of the node taint. Default: the pods tolerate taints with
                             any key.'
@@ -4981,7 +4966,6 @@ spec:
                             Equal if left out.
                         value:
                           maxLength: 253
-                          title: text
                           type: string
                           description: Value of the taint, if `operator` is Equal.
                         effect:
@@ -5004,27 +4988,21 @@ spec:
                     description: Tolerations of the pods for node taints.
                     x-kubernetes-list-type: atomic
                   runtimeClassName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: RuntimeClass of the pods, as in core/v1.
                   priorityClassName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: PriorityClass of the pods, as in core/v1.
                   schedulerName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: 'Scheduler of the pods. Default: the cluster''s default scheduler.'
                   topology:
@@ -5033,10 +5011,8 @@ spec:
                       key:
                         description: Key of a node label. Nodes with the same value of the label are
                           near each other.
-                        example: topology.kubernetes.io/zone
                         maxLength: 253
                         pattern: ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
-                        title: key of a node's label
                         type: string
                       mode:
                         default: Preferred
@@ -5070,17 +5046,14 @@ spec:
                   terminationGracePeriodSeconds:
                     maximum: 86400
                     minimum: 1
-                    title: number of seconds
                     type: integer
                     description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script that calls
                       rnd.resume saves its state between SIGTERM and SIGKILL. Without Kubernetes,
                       the default is 10, and stopping `fedtrain run` or an agent allows at least 100.
                   hangTimeout:
-                    example: 1h30m
                     maxLength: 24
                     minLength: 2
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
-                    title: duration
                     type: string
                     description: Longest time that a rank may take for one step (rnd.step). After
                       that, the attempt fails with a message that names the rank. It covers a recipe's
@@ -5093,26 +5066,20 @@ spec:
                       properties:
                         name:
                           description: Name of the volume, unique among the trainer's volumes.
-                          example: hospital-a
                           maxLength: 40
                           minLength: 1
                           pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                          title: name of lower-case letters, digits and -
                           type: string
                         mountPath:
                           description: Path in the container where the volume is mounted; not below
                             /fedtrain, /tmp or /scratch.
-                          example: /data
                           maxLength: 253
                           pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
-                          title: absolute path without colons, . and ..
                           type: string
                         subPath:
-                          example: models/base.safetensors
                           maxLength: 1024
                           minLength: 1
                           pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                          title: relative path without . and ..
                           type: string
                           description: 'Folder or file of the volume that is mounted. Default: the
                             whole volume is mounted.'
@@ -5127,11 +5094,9 @@ spec:
                           properties:
                             claimName:
                               description: Name of the PersistentVolumeClaim.
-                              example: hospital-a-data
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                              title: name of a Kubernetes object
                               type: string
                           required:
                           - claimName
@@ -5141,11 +5106,9 @@ spec:
                           properties:
                             name:
                               description: Name of the ConfigMap.
-                              example: hospital-a-data
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                              title: name of a Kubernetes object
                               type: string
                           required:
                           - name
@@ -5155,11 +5118,9 @@ spec:
                           properties:
                             secretName:
                               description: Name of the Secret.
-                              example: hospital-a-data
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                              title: name of a Kubernetes object
                               type: string
                           required:
                           - secretName
@@ -5211,16 +5172,13 @@ spec:
                     description: Further labels of the pods. The chart's trainingPods.allowed.labels
                       must list them, because labels select NetworkPolicies.
                     additionalProperties:
-                      example: team-a
                       maxLength: 63
                       pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$
                       type: string
                   serviceAccountName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: ServiceAccount of the pods, for a cloud's workload identity. The
                       chart's trainingPods.allowed.serviceAccounts must list it. No API token is mounted.
@@ -5241,20 +5199,16 @@ spec:
                       properties:
                         name:
                           description: Name of the claim within the pod.
-                          example: hospital-a
                           maxLength: 40
                           minLength: 1
                           pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                          title: name of lower-case letters, digits and -
                           type: string
                         resourceClaimTemplateName:
                           description: ResourceClaimTemplate in the pod's namespace, from which each
                             pod gets its own claim.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                       required:
                       - name
@@ -5303,7 +5257,6 @@ spec:
                           maxLength: 256
                           minLength: 1
                           pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                          title: text without $( and $$
                           type: string
                         maxItems: 32
                         minItems: 1
@@ -5316,7 +5269,6 @@ spec:
                           maxLength: 256
                           minLength: 1
                           pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                          title: text without $( and $$
                           type: string
                         maxItems: 32
                         minItems: 1
@@ -5338,7 +5290,6 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with a conversation. The model learns the assistant's
                               turns.
@@ -5346,21 +5297,18 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the user's question.
                           completion:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the answer that the model learns.
                           text:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the text. SFT learns all of it, and the other
                               recipes label it.
@@ -5368,7 +5316,6 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: 'Column with a record''s images, as paths or embedded in
                               Parquet. Default: image or images. It is read only with recipe.images.'
@@ -5376,7 +5323,6 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the record's label, or with its labels if multiLabel
                               is set.
@@ -5384,14 +5330,12 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the list of a text's words.
                           tags:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with a tag for each of the tokens, such as B-Disease
                               or O.
@@ -5399,7 +5343,6 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the start, end and label of each entity in the
                               text.
@@ -5408,7 +5351,6 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                             maxItems: 16
                             minItems: 1
@@ -5420,7 +5362,6 @@ spec:
                             maxLength: 256
                             minLength: 1
                             pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                            title: text without $( and $$
                             type: string
                             description: Column with the person's id. A privacy budget protects all
                               records of a person together, and holdOut never splits them. At a site,
@@ -5497,7 +5438,6 @@ spec:
                       imageFolder:
                         maxLength: 256
                         pattern: ^(\.|\.?[^./$\x00][^/$\x00]*)(/(\.|\.?[^./$\x00][^/$\x00]*))*/?$
-                        title: relative path without .. and $
                         type: string
                         description: 'Folder at which the paths of images start, relative to the data
                           folder, which no path or link may leave. Default: the folder of the record''s
@@ -5517,7 +5457,6 @@ spec:
                     items:
                       maxLength: 256
                       minLength: 1
-                      title: text
                       type: string
                     maxItems: 2000
                     minItems: 1
@@ -5538,7 +5477,6 @@ spec:
                     maxLength: 4000
                     minLength: 1
                     pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                    title: text without $( and $$
                     type: string
                     description: System message for conversations that have none of their own.
                   images:
@@ -5549,7 +5487,6 @@ spec:
                   imageSize:
                     maximum: 16384
                     minimum: 16
-                    title: number of pixels
                     type: integer
                     description: 'Longest side to which the model''s processor scales an image, which
                       decides its numbers of tiles and tokens. For Qwen''s models it limits the area
@@ -5558,7 +5495,6 @@ spec:
                   steps:
                     maximum: 10000000
                     minimum: 1
-                    title: number of steps
                     type: integer
                     description: 'Optimizer steps of each participant in each round. Default: one
                       epoch.'
@@ -5570,11 +5506,9 @@ spec:
                       each round continues the pass of the one before it.
                     minimum: 0
                   duration:
-                    example: 1h30m
                     maxLength: 24
                     minLength: 2
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
-                    title: duration
                     type: string
                     description: 'Training time per round, so that a slow participant does not delay
                       the others. The step in progress is finished. Requires weight.by: Tokens.'
@@ -5590,12 +5524,10 @@ spec:
                       Default: 8.'
                     maximum: 65536
                     minimum: 1
-                    title: number of records
                     type: integer
                   microBatchSize:
                     maximum: 65536
                     minimum: 1
-                    title: number of records
                     type: integer
                     description: 'Largest number of records that a process has in memory at once;
                       the recipe accumulates their gradients. Default: as many as fit into a GPU''s
@@ -5629,7 +5561,6 @@ spec:
                       text into windows of this length. Default: 1024.'
                     maximum: 1048576
                     minimum: 2
-                    title: number of tokens
                     type: integer
                   shortenPrompts:
                     type: boolean
@@ -5639,7 +5570,6 @@ spec:
                   maxNewTokens:
                     maximum: 65536
                     minimum: 1
-                    title: number of tokens
                     type: integer
                     description: Makes each evaluation generate an answer of at most this many tokens
                       for each test record, and report chrf, rouge1, rouge2 and rougeL. By default,
@@ -5647,7 +5577,6 @@ spec:
                   maxTestRecords:
                     maximum: 1000000000
                     minimum: 1
-                    title: number of records
                     type: integer
                     description: 'Largest number of test records that each participant evaluates,
                       chosen by their hash. Default: all.'
@@ -5697,7 +5626,6 @@ spec:
                       maxLength: 256
                       minLength: 1
                       pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                      title: text without $( and $$
                       type: string
                     maxItems: 64
                     minItems: 1
@@ -5710,7 +5638,6 @@ spec:
                   loraLayers:
                     maximum: 65536
                     minimum: 1
-                    title: number of layers
                     type: integer
                     description: 'Number of transformer layers that get a LoRA adapter, counted from
                       the output, so that the backward pass skips those below. In an encoder-decoder
@@ -5919,18 +5846,14 @@ spec:
                     name:
                       description: Name of the participant, as it appears in folder names, rounds
                         and metrics.
-                      example: hospital-a
                       maxLength: 40
                       minLength: 1
                       pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                      title: name of lower-case letters, digits and -
                       type: string
                     site:
-                      example: hospital-a
                       maxLength: 40
                       minLength: 1
                       pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                      title: name of lower-case letters, digits and -
                       type: string
                       description: Name of the FederatedSite where the participant trains. The site
                         chooses the data, scratch volume and nodes itself. By default, the participant
@@ -5942,27 +5865,19 @@ spec:
                           maxLength: 512
                           minLength: 1
                           type: string
-                          description: Container image with your script, PyTorch and the fedtrain
-                            SDK. With a recipe, it defaults to the chart's trainingPods.recipesImage.
                         imagePullPolicy:
                           enum:
                           - Always
                           - IfNotPresent
                           - Never
                           type: string
-                          description: Pull policy of the image, as in core/v1.
                         imagePullSecrets:
                           items:
-                            description: A Secret with registry credentials in the namespace of the
-                              training.
                             properties:
                               name:
-                                description: Name of the Secret.
-                                example: hospital-a-data
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                title: name of a Kubernetes object
                                 type: string
                             required:
                             - name
@@ -5972,7 +5887,6 @@ spec:
                           x-kubernetes-list-map-keys:
                           - name
                           x-kubernetes-list-type: map
-                          description: Secrets with credentials for the registry of the image.
                         command:
                           items:
                             maxLength: 4096
@@ -5980,8 +5894,6 @@ spec:
                           maxItems: 256
                           minItems: 1
                           type: array
-                          description: Command that runs on each node, for example [torchrun, train.py].
-                            The numbers of nodes and processes are passed in the environment.
                           x-kubernetes-list-type: atomic
                         args:
                           items:
@@ -5989,79 +5901,49 @@ spec:
                             type: string
                           maxItems: 256
                           type: array
-                          description: Arguments that follow the command. Participants usually have
-                            different arguments.
                           x-kubernetes-list-type: atomic
                         env:
                           items:
-                            description: An environment variable of the trainer.
                             properties:
                               name:
-                                description: Name of the variable. Names that torchrun or fedtrain
-                                  set are not allowed.
-                                example: NCCL_DEBUG
                                 maxLength: 128
                                 pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
-                                title: name of an environment variable
                                 type: string
                               value:
                                 maxLength: 8192
                                 type: string
-                                description: Value of the variable, used unchanged; it may be empty.
                               valueFrom:
-                                description: 'Source of a variable''s value: a key of a Secret or
-                                  of a ConfigMap.'
                                 properties:
                                   secretKeyRef:
-                                    description: A key of a ConfigMap or Secret in the namespace of
-                                      the training.
                                     properties:
                                       name:
-                                        description: Name of the ConfigMap or Secret.
-                                        example: hospital-a-data
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                        title: name of a Kubernetes object
                                         type: string
                                       key:
-                                        description: Key of the value in the ConfigMap or Secret.
-                                        example: token
                                         maxLength: 253
                                         pattern: ^[-._a-zA-Z0-9]+$
-                                        title: key
                                         type: string
                                       optional:
                                         type: boolean
-                                        description: Whether the ConfigMap or Secret, or the key in
-                                          it, may be missing.
                                     required:
                                     - name
                                     - key
                                     type: object
                                   configMapKeyRef:
-                                    description: A key of a ConfigMap or Secret in the namespace of
-                                      the training.
                                     properties:
                                       name:
-                                        description: Name of the ConfigMap or Secret.
-                                        example: hospital-a-data
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                        title: name of a Kubernetes object
                                         type: string
                                       key:
-                                        description: Key of the value in the ConfigMap or Secret.
-                                        example: token
                                         maxLength: 253
                                         pattern: ^[-._a-zA-Z0-9]+$
-                                        title: key
                                         type: string
                                       optional:
                                         type: boolean
-                                        description: Whether the ConfigMap or Secret, or the key in
-                                          it, may be missing.
                                     required:
                                     - name
                                     - key
@@ -6088,29 +5970,19 @@ spec:
                           x-kubernetes-list-map-keys:
                           - name
                           x-kubernetes-list-type: map
-                          description: Environment variables of every rank.
                         nodes:
                           maximum: 1024
                           minimum: 1
-                          title: number of nodes
                           type: integer
-                          description: Number of pods of one participant; 1 if left out.
                         processesPerNode:
                           maximum: 64
                           minimum: 1
-                          title: number of ranks
                           type: integer
-                          description: 'Number of ranks in each pod. Default: one rank for each accelerator
-                            in resources.limits, or one rank without accelerators. Network devices
-                            and amounts of GPU memory do not count.'
                         resources:
-                          description: Resources of each pod of a participant. A recipe without them
-                            requests the chart's trainingPods.recipeRequests.
                           properties:
                             requests:
                               maxProperties: 16
                               type: object
-                              description: Minimum amount of each resource that a pod needs.
                               additionalProperties:
                                 anyOf:
                                 - type: integer
@@ -6121,8 +5993,6 @@ spec:
                             limits:
                               maxProperties: 16
                               type: object
-                              description: Maximum amount of each resource that a pod may use. Set
-                                the number of GPUs here.
                               additionalProperties:
                                 anyOf:
                                 - type: integer
@@ -6134,100 +6004,66 @@ spec:
                         nodeSelector:
                           maxProperties: 32
                           type: object
-                          description: 'Labels that a node must have to run the pods. Default: the
-                            chart''s trainingPods.nodeSelector.'
                           additionalProperties:
                             maxLength: 253
                             type: string
                         tolerations:
                           items:
-                            description: A toleration of node taints, as in core/v1.
                             properties:
                               key:
                                 maxLength: 253
-                                title: text
                                 type: string
-                                description: 'Key of the node taint. Default: the pods tolerate taints
-                                  with any key.'
                               operator:
                                 enum:
                                 - Exists
                                 - Equal
                                 type: string
-                                description: Exists matches any value of the taint, and Equal only
-                                  `value`. Equal if left out.
                               value:
                                 maxLength: 253
-                                title: text
                                 type: string
-                                description: Value of the taint, if `operator` is Equal.
                               effect:
                                 enum:
                                 - NoSchedule
                                 - PreferNoSchedule
                                 - NoExecute
                                 type: string
-                                description: 'Effect of the taint. Default: the pods tolerate taints
-                                  with any effect.'
                               tolerationSeconds:
                                 maximum: 9007199254740991
                                 minimum: -9007199254740991
                                 type: integer
-                                description: Seconds for which the pods tolerate a NoExecute taint.
-                                  By default, there is no limit.
                             type: object
                           maxItems: 32
                           type: array
-                          description: Tolerations of the pods for node taints.
                           x-kubernetes-list-type: atomic
                         runtimeClassName:
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
-                          description: RuntimeClass of the pods, as in core/v1.
                         priorityClassName:
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
-                          description: PriorityClass of the pods, as in core/v1.
                         schedulerName:
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
-                          description: 'Scheduler of the pods. Default: the cluster''s default scheduler.'
                         topology:
-                          description: Place all pods of one attempt on nodes that are near each other.
                           properties:
                             key:
-                              description: Key of a node label. Nodes with the same value of the label
-                                are near each other.
-                              example: topology.kubernetes.io/zone
                               maxLength: 253
                               pattern: ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
-                              title: key of a node's label
                               type: string
                             mode:
                               default: Preferred
-                              description: 'Required: the pods wait for nearby nodes. Preferred: they
-                                also start on distant ones. Default: Preferred.'
                               enum:
                               - Required
                               - Preferred
                               type: string
                             by:
                               default: Scheduler
-                              description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
-                                scheduling, which needs scheduling.queueName and a ResourceFlavor
-                                whose topology has the node label as a level. Default: Scheduler.'
                               enum:
                               - Scheduler
                               - Queue
@@ -6242,115 +6078,69 @@ spec:
                           maxLength: 32
                           pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
                           x-kubernetes-int-or-string: true
-                          description: 'Size of /dev/shm. Default: the container runtime''s 64 MiB,
-                            or with several GPUs in a pod, the chart''s trainingPods.sharedMemoryPerGpu
-                            for each.'
                         terminationGracePeriodSeconds:
                           maximum: 86400
                           minimum: 1
-                          title: number of seconds
                           type: integer
-                          description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script that
-                            calls rnd.resume saves its state between SIGTERM and SIGKILL. Without
-                            Kubernetes, the default is 10, and stopping `fedtrain run` or an agent
-                            allows at least 100.
                         hangTimeout:
-                          example: 1h30m
                           maxLength: 24
                           minLength: 2
                           pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
-                          title: duration
                           type: string
-                          description: Longest time that a rank may take for one step (rnd.step).
-                            After that, the attempt fails with a message that names the rank. It covers
-                            a recipe's first step, but not loading, tokenizing or sizing micro-batches.
-                            A script is watched from its first rnd.step or rnd.alive. By default,
-                            there is no limit.
                         volumes:
                           items:
-                            description: A volume, mounted at one path, from exactly one source in
-                              the namespace of the training.
                             properties:
                               name:
-                                description: Name of the volume, unique among the trainer's volumes.
-                                example: hospital-a
                                 maxLength: 40
                                 minLength: 1
                                 pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                                title: name of lower-case letters, digits and -
                                 type: string
                               mountPath:
-                                description: Path in the container where the volume is mounted; not
-                                  below /fedtrain, /tmp or /scratch.
-                                example: /data
                                 maxLength: 253
                                 pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
-                                title: absolute path without colons, . and ..
                                 type: string
                               subPath:
-                                example: models/base.safetensors
                                 maxLength: 1024
                                 minLength: 1
                                 pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                                title: relative path without . and ..
                                 type: string
-                                description: 'Folder or file of the volume that is mounted. Default:
-                                  the whole volume is mounted.'
                               readOnly:
                                 default: true
-                                description: 'Whether the mount is read-only. Use false for a claim
-                                  that the trainer writes to; an emptyDir can always be written to.
-                                  Default: true.'
                                 type: boolean
                               persistentVolumeClaim:
-                                description: A PersistentVolumeClaim in the namespace of the training.
                                 properties:
                                   claimName:
-                                    description: Name of the PersistentVolumeClaim.
-                                    example: hospital-a-data
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                    title: name of a Kubernetes object
                                     type: string
                                 required:
                                 - claimName
                                 type: object
                               configMap:
-                                description: A ConfigMap in the namespace of the training.
                                 properties:
                                   name:
-                                    description: Name of the ConfigMap.
-                                    example: hospital-a-data
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                    title: name of a Kubernetes object
                                     type: string
                                 required:
                                 - name
                                 type: object
                               secret:
-                                description: A Secret in the namespace of the training.
                                 properties:
                                   secretName:
-                                    description: Name of the Secret.
-                                    example: hospital-a-data
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                    title: name of a Kubernetes object
                                     type: string
                                 required:
                                 - secretName
                                 type: object
                               emptyDir:
-                                description: Scratch space that is deleted with the pod.
                                 properties:
                                   medium:
                                     default: ''
-                                    description: 'Storage medium. Memory: a tmpfs, whose files count
-                                      as the container''s memory. Default: "".'
                                     enum:
                                     - ''
                                     - Memory
@@ -6362,8 +6152,6 @@ spec:
                                     maxLength: 32
                                     pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
                                     x-kubernetes-int-or-string: true
-                                    description: Size limit of the volume; the kubelet evicts a pod
-                                      that uses more.
                                 type: object
                             required:
                             - name
@@ -6385,59 +6173,36 @@ spec:
                           x-kubernetes-list-map-keys:
                           - name
                           x-kubernetes-list-type: map
-                          description: Volumes to mount in addition to those that fedtrain mounts
-                            itself.
                         podLabels:
                           maxProperties: 32
                           type: object
-                          description: Further labels of the pods. The chart's trainingPods.allowed.labels
-                            must list them, because labels select NetworkPolicies.
                           additionalProperties:
-                            example: team-a
                             maxLength: 63
                             pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$
                             type: string
                         serviceAccountName:
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
-                          description: ServiceAccount of the pods, for a cloud's workload identity.
-                            The chart's trainingPods.allowed.serviceAccounts must list it. No API
-                            token is mounted.
                         podAnnotations:
                           maxProperties: 32
                           type: object
-                          description: 'Annotations of the pods. The chart''s trainingPods.allowed.annotations
-                            must list them, except those that attach further networks, to which NetworkPolicies
-                            do not apply: k8s.v1.cni.cncf.io/networks (Multus), networking.gke.io/interfaces
-                            and networking.gke.io/default-interface.'
                           additionalProperties:
                             maxLength: 4096
                             type: string
                         resourceClaims:
                           items:
-                            description: Devices that each pod gets through dynamic resource allocation
-                              (DRA).
                             properties:
                               name:
-                                description: Name of the claim within the pod.
-                                example: hospital-a
                                 maxLength: 40
                                 minLength: 1
                                 pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                                title: name of lower-case letters, digits and -
                                 type: string
                               resourceClaimTemplateName:
-                                description: ResourceClaimTemplate in the pod's namespace, from which
-                                  each pod gets its own claim.
-                                example: hospital-a-data
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                title: name of a Kubernetes object
                                 type: string
                             required:
                             - name
@@ -6448,15 +6213,8 @@ spec:
                           x-kubernetes-list-map-keys:
                           - name
                           x-kubernetes-list-type: map
-                          description: Devices, such as network cards or GPUs, that each pod gets
-                            through dynamic resource allocation. GPUs in a claim are not counted as
-                            ranks, so they need processesPerNode.
                         ipcLock:
                           type: boolean
-                          description: Whether the container keeps the capability IPC_LOCK, with which
-                            RDMA pins memory. Pod Security admits that only at the level privileged.
-                            As the pods do not run as root, a program also needs it as a file capability;
-                            a higher memlock limit on the node needs neither.
                       type: object
                       x-kubernetes-map-type: atomic
                       x-kubernetes-validations:
@@ -6475,7 +6233,6 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with a conversation. The model learns the assistant's
                                 turns.
@@ -6483,21 +6240,18 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the user's question.
                             completion:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the answer that the model learns.
                             text:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the text. SFT learns all of it, and the other
                                 recipes label it.
@@ -6505,7 +6259,6 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: 'Column with a record''s images, as paths or embedded in
                                 Parquet. Default: image or images. It is read only with recipe.images.'
@@ -6513,7 +6266,6 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the record's label, or with its labels if multiLabel
                                 is set.
@@ -6521,14 +6273,12 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the list of a text's words.
                             tags:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with a tag for each of the tokens, such as B-Disease
                                 or O.
@@ -6536,7 +6286,6 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the start, end and label of each entity in
                                 the text.
@@ -6545,7 +6294,6 @@ spec:
                                 maxLength: 256
                                 minLength: 1
                                 pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                                title: text without $( and $$
                                 type: string
                               maxItems: 16
                               minItems: 1
@@ -6557,7 +6305,6 @@ spec:
                               maxLength: 256
                               minLength: 1
                               pattern: ^([^$\x00]|\$[^$(\x00])*\$?$
-                              title: text without $( and $$
                               type: string
                               description: Column with the person's id. A privacy budget protects
                                 all records of a person together, and holdOut never splits them. At
@@ -6629,13 +6376,11 @@ spec:
                         imageFolder:
                           maxLength: 256
                           pattern: ^(\.|\.?[^./$\x00][^/$\x00]*)(/(\.|\.?[^./$\x00][^/$\x00]*))*/?$
-                          title: relative path without .. and $
                           type: string
                           description: Overrides recipe.data.imageFolder.
                         microBatchSize:
                           maximum: 65536
                           minimum: 1
-                          title: number of records
                           type: integer
                           description: Overrides recipe.microBatchSize, for example for a GPU with
                             less memory.
@@ -6648,27 +6393,21 @@ spec:
                         claimName:
                           description: Name of the PersistentVolumeClaim with the data, in the namespace
                             of the training.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                         mountPath:
                           default: /data
                           description: 'Path of the data in the participant''s containers. Default:
                             /data.'
-                          example: /data
                           maxLength: 253
                           pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
-                          title: absolute path without colons, . and ..
                           type: string
                         subPath:
-                          example: models/base.safetensors
                           maxLength: 1024
                           minLength: 1
                           pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                          title: relative path without . and ..
                           type: string
                           description: 'Folder of the claim to mount, so that participants can share
                             a claim without seeing each other''s files. Default: the whole claim.'
@@ -6691,11 +6430,9 @@ spec:
                           description: Name of a PersistentVolumeClaim in the training's namespace.
                             Only this participant may use it, and all of its pods mount it at the
                             same time.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                       required:
                       - claimName
@@ -6708,11 +6445,9 @@ spec:
                         secretName:
                           description: Name of a Secret created from the folder that `fedtrain keys
                             accept` wrote.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                       required:
                       - secretName
@@ -6725,18 +6460,14 @@ spec:
                         claimName:
                           description: Name of the PersistentVolumeClaim with the base model, in the
                             namespace of the training.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                         path:
-                          example: models/base.safetensors
                           maxLength: 1024
                           minLength: 1
                           pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                          title: relative path without . and ..
                           type: string
                           description: Folder of the base model on the claim. Defaults to the claim's
                             root.
@@ -6746,7 +6477,6 @@ spec:
                     adapterRank:
                       maximum: 4096
                       minimum: 1
-                      title: rank
                       type: integer
                       description: Rank that the participant trains, to which the global adapter is
                         reduced for it. It cannot exceed adapters.rank, which is the default.
@@ -6770,11 +6500,9 @@ spec:
                   Name an existing PersistentVolumeClaim, or give the size of a new one.
                 properties:
                   claimName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: Name of an existing PersistentVolumeClaim that all pods can mount
                       at the same time.
@@ -6788,11 +6516,9 @@ spec:
                     description: Size of the claim to create. The claim outlives the training, because
                       it holds the model.
                   storageClassName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: Storage class of the claim to create. Defaults to the cluster's default
                       storage class.
@@ -6815,7 +6541,6 @@ spec:
                     items:
                       maxLength: 253
                       minLength: 1
-                      title: pattern of names
                       type: string
                     maxItems: 64
                     minItems: 1
@@ -6828,7 +6553,6 @@ spec:
                     items:
                       maxLength: 253
                       minLength: 1
-                      title: pattern of names
                       type: string
                     maxItems: 64
                     minItems: 1
@@ -6840,16 +6564,13 @@ spec:
                 x-kubernetes-validations:
                 - message: set either claimName (existing claim) or size (new claim)
                   rule: has(self.claimName) != has(self.size)
-                example: '{size: 10Gi, accessModes: [ReadWriteOnce]}'
               stop:
                 description: Stop the training early, based on a metric that the evaluation reports.
                 properties:
                   metric:
                     description: 'Name of the metric: a key of what the script''s evaluate() returns.'
-                    example: accuracy
                     maxLength: 64
                     pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
-                    title: name of a metric
                     type: string
                   target:
                     type: number
@@ -6935,21 +6656,17 @@ spec:
                       one person has made for all participants, as `fedtrain init --epsilon` does.
                       The noise is real, but the model has no guarantee, and no site can take part.
                   roster:
-                    example: 9f2c71d044abe1807b35c6aa10e2d94f
                     maxLength: 64
                     pattern: ^[0-9a-f]{32}$
-                    title: fingerprint of a roster
                     type: string
                     description: Fingerprint of the roster (all participants' public keys), as `fedtrain
                       keys roster` prints it. With a roster, participants sign their updates, and
                       `fedtrain models verify` shows who contributed to a model.
                   keyHolders:
                     items:
-                      example: hospital-a
                       maxLength: 40
                       minLength: 1
                       pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                      title: name of lower-case letters, digits and -
                       type: string
                     maxItems: 3
                     minItems: 2
@@ -7020,10 +6737,8 @@ spec:
                     - Custom
                     type: string
                   class:
-                    example: my_module.MyStrategy
                     maxLength: 253
                     pattern: ^[A-Za-z_][A-Za-z0-9_]*([.][A-Za-z_][A-Za-z0-9_]*)+$
-                    title: module and class
                     type: string
                     description: 'Custom: your subclass of fedtrain.Strategy, as module.Class. `fedtrain
                       run` finds the module next to the manifest, and a cluster finds it in aggregation.image.'
@@ -7317,11 +7032,9 @@ spec:
                     minimum: 1
                     type: integer
                   deadline:
-                    example: 1h30m
                     maxLength: 24
                     minLength: 2
                     pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
-                    title: duration
                     type: string
                     description: Time limit for each participant in a round. It starts when all of
                       the participant's pods are ready, so time in a queue does not count.
@@ -7372,7 +7085,6 @@ spec:
                       at the next aggregation. Default: 1.'
                     maximum: 64
                     minimum: 1
-                    title: number of shards
                     type: integer
                   precision:
                     default: Float32
@@ -7428,11 +7140,9 @@ spec:
                       properties:
                         name:
                           description: Name of the Secret.
-                          example: hospital-a-data
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                          title: name of a Kubernetes object
                           type: string
                       required:
                       - name
@@ -7531,7 +7241,6 @@ spec:
                   rank:
                     maximum: 4096
                     minimum: 1
-                    title: rank
                     type: integer
                     description: Rank of the global adapter, which your script gets from fedtrain.adapter_rank().
                       By default, the script chooses the rank.
@@ -7576,11 +7285,9 @@ spec:
                 - Resident
                 type: string
               idleTimeout:
-                example: 1h30m
                 maxLength: 24
                 minLength: 2
                 pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
-                title: duration
                 type: string
                 description: Idle time after which a participant's resident pods are stopped, with
                   one minute to exit. New pods start when it is invited again. By default, pods stay
@@ -7596,29 +7303,23 @@ spec:
                     properties: {}
                     type: object
                   from:
-                    example: first
                     maxLength: 1024
                     pattern: ^([a-z]([-a-z0-9]*[a-z0-9])?|[^\x00-\x1f]*/[^\x00-\x1f]*)$
-                    title: name of a training, or path with a slash
                     type: string
                     description: Name of an earlier training in this namespace. Its final model is
                       the initial model, whatever init, claimName and path say. `fedtrain run` looks
                       in the folders next to --out, and also takes the path of an --out folder, such
                       as ./first.
                   claimName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: PersistentVolumeClaim with the initial model, in the training's namespace.
                   path:
-                    example: models/base.safetensors
                     maxLength: 1024
                     minLength: 1
                     pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                    title: relative path without . and ..
                     type: string
                     description: 'Path of the initial model on the claim: a safetensors file, the
                       index file of a sharded checkpoint, or a folder with either. The folder `global`
@@ -7629,28 +7330,22 @@ spec:
                       init.
                     properties:
                       hub:
-                        example: HuggingFaceTB/SmolLM2-135M-Instruct
                         maxLength: 193
                         pattern: ^([A-Za-z0-9_][-A-Za-z0-9_.]*/)?[A-Za-z0-9_][-A-Za-z0-9_.]*$
-                        title: name of a model
                         type: string
                         description: Name of the model on the Hugging Face Hub. Its safetensors, config
                           and tokenizer are fetched once, and status.base records the commit and the
                           digest.
                       revision:
-                        example: main
                         maxLength: 253
                         pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.+]*(/[A-Za-z0-9_][-A-Za-z0-9_.+]*)*$
-                        title: branch, tag or commit
                         type: string
                         description: 'Branch, tag or commit of `hub`. Default: main when the training
                           starts.'
                       secretName:
-                        example: hospital-a-data
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                        title: name of a Kubernetes object
                         type: string
                         description: Name of a Secret in the training's namespace for the Job that
                           fetches `hub`. The Job gets only the keys HF_TOKEN, HF_ENDPOINT, HTTPS_PROXY,
@@ -7658,28 +7353,22 @@ spec:
                           ca.crt with the CA of a mirror or proxy. `fedtrain run` takes the variables
                           from your shell instead.
                       claimName:
-                        example: hospital-a-data
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                        title: name of a Kubernetes object
                         type: string
                         description: Name of the PersistentVolumeClaim with the base model, in the
                           namespace of the training.
                       path:
-                        example: models/base.safetensors
                         maxLength: 1024
                         minLength: 1
                         pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                        title: relative path without . and ..
                         type: string
                         description: Folder of the base model on the claim. Defaults to the claim's
                           root.
                       digest:
-                        example: sha256:<64 hex digits>
                         maxLength: 71
                         pattern: ^sha256:[0-9a-f]{64}$
-                        title: digest
                         type: string
                         description: 'Digest that the base model''s files must have at every participant.
                           Default: the digest of the base model at the participant that makes the
@@ -7735,18 +7424,15 @@ spec:
                     description: 'Name of the one participant that evaluates, or Participants for
                       all of them. Default: Participants.'
                     maxLength: 253
-                    title: text
                     type: string
                   evaluator:
                     description: A data owner that evaluates the global models instead of the participants.
                     properties:
                       name:
                         description: Name of the evaluator; no participant may have the same name.
-                        example: hospital-a
                         maxLength: 40
                         minLength: 1
                         pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                        title: name of lower-case letters, digits and -
                         type: string
                       trainer:
                         description: Fields of the evaluator's trainer that differ from spec.trainer.
@@ -7755,27 +7441,19 @@ spec:
                             maxLength: 512
                             minLength: 1
                             type: string
-                            description: Container image with your script, PyTorch and the fedtrain
-                              SDK. With a recipe, it defaults to the chart's trainingPods.recipesImage.
                           imagePullPolicy:
                             enum:
                             - Always
                             - IfNotPresent
                             - Never
                             type: string
-                            description: Pull policy of the image, as in core/v1.
                           imagePullSecrets:
                             items:
-                              description: A Secret with registry credentials in the namespace of
-                                the training.
                               properties:
                                 name:
-                                  description: Name of the Secret.
-                                  example: hospital-a-data
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                  title: name of a Kubernetes object
                                   type: string
                               required:
                               - name
@@ -7785,7 +7463,6 @@ spec:
                             x-kubernetes-list-map-keys:
                             - name
                             x-kubernetes-list-type: map
-                            description: Secrets with credentials for the registry of the image.
                           command:
                             items:
                               maxLength: 4096
@@ -7793,8 +7470,6 @@ spec:
                             maxItems: 256
                             minItems: 1
                             type: array
-                            description: Command that runs on each node, for example [torchrun, train.py].
-                              The numbers of nodes and processes are passed in the environment.
                             x-kubernetes-list-type: atomic
                           args:
                             items:
@@ -7802,79 +7477,49 @@ spec:
                               type: string
                             maxItems: 256
                             type: array
-                            description: Arguments that follow the command. Participants usually have
-                              different arguments.
                             x-kubernetes-list-type: atomic
                           env:
                             items:
-                              description: An environment variable of the trainer.
                               properties:
                                 name:
-                                  description: Name of the variable. Names that torchrun or fedtrain
-                                    set are not allowed.
-                                  example: NCCL_DEBUG
                                   maxLength: 128
                                   pattern: ^[A-Za-z_][A-Za-z0-9_.-]*$
-                                  title: name of an environment variable
                                   type: string
                                 value:
                                   maxLength: 8192
                                   type: string
-                                  description: Value of the variable, used unchanged; it may be empty.
                                 valueFrom:
-                                  description: 'Source of a variable''s value: a key of a Secret or
-                                    of a ConfigMap.'
                                   properties:
                                     secretKeyRef:
-                                      description: A key of a ConfigMap or Secret in the namespace
-                                        of the training.
                                       properties:
                                         name:
-                                          description: Name of the ConfigMap or Secret.
-                                          example: hospital-a-data
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                          title: name of a Kubernetes object
                                           type: string
                                         key:
-                                          description: Key of the value in the ConfigMap or Secret.
-                                          example: token
                                           maxLength: 253
                                           pattern: ^[-._a-zA-Z0-9]+$
-                                          title: key
                                           type: string
                                         optional:
                                           type: boolean
-                                          description: Whether the ConfigMap or Secret, or the key
-                                            in it, may be missing.
                                       required:
                                       - name
                                       - key
                                       type: object
                                     configMapKeyRef:
-                                      description: A key of a ConfigMap or Secret in the namespace
-                                        of the training.
                                       properties:
                                         name:
-                                          description: Name of the ConfigMap or Secret.
-                                          example: hospital-a-data
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                          title: name of a Kubernetes object
                                           type: string
                                         key:
-                                          description: Key of the value in the ConfigMap or Secret.
-                                          example: token
                                           maxLength: 253
                                           pattern: ^[-._a-zA-Z0-9]+$
-                                          title: key
                                           type: string
                                         optional:
                                           type: boolean
-                                          description: Whether the ConfigMap or Secret, or the key
-                                            in it, may be missing.
                                       required:
                                       - name
                                       - key
@@ -7902,29 +7547,19 @@ spec:
                             x-kubernetes-list-map-keys:
                             - name
                             x-kubernetes-list-type: map
-                            description: Environment variables of every rank.
                           nodes:
                             maximum: 1024
                             minimum: 1
-                            title: number of nodes
                             type: integer
-                            description: Number of pods of one participant; 1 if left out.
                           processesPerNode:
                             maximum: 64
                             minimum: 1
-                            title: number of ranks
                             type: integer
-                            description: 'Number of ranks in each pod. Default: one rank for each
-                              accelerator in resources.limits, or one rank without accelerators. Network
-                              devices and amounts of GPU memory do not count.'
                           resources:
-                            description: Resources of each pod of a participant. A recipe without
-                              them requests the chart's trainingPods.recipeRequests.
                             properties:
                               requests:
                                 maxProperties: 16
                                 type: object
-                                description: Minimum amount of each resource that a pod needs.
                                 additionalProperties:
                                   anyOf:
                                   - type: integer
@@ -7935,8 +7570,6 @@ spec:
                               limits:
                                 maxProperties: 16
                                 type: object
-                                description: Maximum amount of each resource that a pod may use. Set
-                                  the number of GPUs here.
                                 additionalProperties:
                                   anyOf:
                                   - type: integer
@@ -7948,101 +7581,66 @@ spec:
                           nodeSelector:
                             maxProperties: 32
                             type: object
-                            description: 'Labels that a node must have to run the pods. Default: the
-                              chart''s trainingPods.nodeSelector.'
                             additionalProperties:
                               maxLength: 253
                               type: string
                           tolerations:
                             items:
-                              description: A toleration of node taints, as in core/v1.
                               properties:
                                 key:
                                   maxLength: 253
-                                  title: text
                                   type: string
-                                  description: 'Key of the node taint. Default: the pods tolerate
-                                    taints with any key.'
                                 operator:
                                   enum:
                                   - Exists
                                   - Equal
                                   type: string
-                                  description: Exists matches any value of the taint, and Equal only
-                                    `value`. Equal if left out.
                                 value:
                                   maxLength: 253
-                                  title: text
                                   type: string
-                                  description: Value of the taint, if `operator` is Equal.
                                 effect:
                                   enum:
                                   - NoSchedule
                                   - PreferNoSchedule
                                   - NoExecute
                                   type: string
-                                  description: 'Effect of the taint. Default: the pods tolerate taints
-                                    with any effect.'
                                 tolerationSeconds:
                                   maximum: 9007199254740991
                                   minimum: -9007199254740991
                                   type: integer
-                                  description: Seconds for which the pods tolerate a NoExecute taint.
-                                    By default, there is no limit.
                               type: object
                             maxItems: 32
                             type: array
-                            description: Tolerations of the pods for node taints.
                             x-kubernetes-list-type: atomic
                           runtimeClassName:
-                            example: hospital-a-data
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                            title: name of a Kubernetes object
                             type: string
-                            description: RuntimeClass of the pods, as in core/v1.
                           priorityClassName:
-                            example: hospital-a-data
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                            title: name of a Kubernetes object
                             type: string
-                            description: PriorityClass of the pods, as in core/v1.
                           schedulerName:
-                            example: hospital-a-data
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                            title: name of a Kubernetes object
                             type: string
-                            description: 'Scheduler of the pods. Default: the cluster''s default scheduler.'
                           topology:
-                            description: Place all pods of one attempt on nodes that are near each
-                              other.
                             properties:
                               key:
-                                description: Key of a node label. Nodes with the same value of the
-                                  label are near each other.
-                                example: topology.kubernetes.io/zone
                                 maxLength: 253
                                 pattern: ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
-                                title: key of a node's label
                                 type: string
                               mode:
                                 default: Preferred
-                                description: 'Required: the pods wait for nearby nodes. Preferred:
-                                  they also start on distant ones. Default: Preferred.'
                                 enum:
                                 - Required
                                 - Preferred
                                 type: string
                               by:
                                 default: Scheduler
-                                description: 'Scheduler: use pod affinity. Queue: use Kueue''s topology-aware
-                                  scheduling, which needs scheduling.queueName and a ResourceFlavor
-                                  whose topology has the node label as a level. Default: Scheduler.'
                                 enum:
                                 - Scheduler
                                 - Queue
@@ -8057,115 +7655,69 @@ spec:
                             maxLength: 32
                             pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
                             x-kubernetes-int-or-string: true
-                            description: 'Size of /dev/shm. Default: the container runtime''s 64 MiB,
-                              or with several GPUs in a pod, the chart''s trainingPods.sharedMemoryPerGpu
-                              for each.'
                           terminationGracePeriodSeconds:
                             maximum: 86400
                             minimum: 1
-                            title: number of seconds
                             type: integer
-                            description: Seconds from SIGTERM to SIGKILL; 30 if left out. A script
-                              that calls rnd.resume saves its state between SIGTERM and SIGKILL. Without
-                              Kubernetes, the default is 10, and stopping `fedtrain run` or an agent
-                              allows at least 100.
                           hangTimeout:
-                            example: 1h30m
                             maxLength: 24
                             minLength: 2
                             pattern: ^([0-9]{1,5}h)?([0-9]{1,6}m)?([0-9]{1,8}s)?$
-                            title: duration
                             type: string
-                            description: Longest time that a rank may take for one step (rnd.step).
-                              After that, the attempt fails with a message that names the rank. It
-                              covers a recipe's first step, but not loading, tokenizing or sizing
-                              micro-batches. A script is watched from its first rnd.step or rnd.alive.
-                              By default, there is no limit.
                           volumes:
                             items:
-                              description: A volume, mounted at one path, from exactly one source
-                                in the namespace of the training.
                               properties:
                                 name:
-                                  description: Name of the volume, unique among the trainer's volumes.
-                                  example: hospital-a
                                   maxLength: 40
                                   minLength: 1
                                   pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                                  title: name of lower-case letters, digits and -
                                   type: string
                                 mountPath:
-                                  description: Path in the container where the volume is mounted;
-                                    not below /fedtrain, /tmp or /scratch.
-                                  example: /data
                                   maxLength: 253
                                   pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
-                                  title: absolute path without colons, . and ..
                                   type: string
                                 subPath:
-                                  example: models/base.safetensors
                                   maxLength: 1024
                                   minLength: 1
                                   pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                                  title: relative path without . and ..
                                   type: string
-                                  description: 'Folder or file of the volume that is mounted. Default:
-                                    the whole volume is mounted.'
                                 readOnly:
                                   default: true
-                                  description: 'Whether the mount is read-only. Use false for a claim
-                                    that the trainer writes to; an emptyDir can always be written
-                                    to. Default: true.'
                                   type: boolean
                                 persistentVolumeClaim:
-                                  description: A PersistentVolumeClaim in the namespace of the training.
                                   properties:
                                     claimName:
-                                      description: Name of the PersistentVolumeClaim.
-                                      example: hospital-a-data
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                      title: name of a Kubernetes object
                                       type: string
                                   required:
                                   - claimName
                                   type: object
                                 configMap:
-                                  description: A ConfigMap in the namespace of the training.
                                   properties:
                                     name:
-                                      description: Name of the ConfigMap.
-                                      example: hospital-a-data
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                      title: name of a Kubernetes object
                                       type: string
                                   required:
                                   - name
                                   type: object
                                 secret:
-                                  description: A Secret in the namespace of the training.
                                   properties:
                                     secretName:
-                                      description: Name of the Secret.
-                                      example: hospital-a-data
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                      title: name of a Kubernetes object
                                       type: string
                                   required:
                                   - secretName
                                   type: object
                                 emptyDir:
-                                  description: Scratch space that is deleted with the pod.
                                   properties:
                                     medium:
                                       default: ''
-                                      description: 'Storage medium. Memory: a tmpfs, whose files count
-                                        as the container''s memory. Default: "".'
                                       enum:
                                       - ''
                                       - Memory
@@ -8177,8 +7729,6 @@ spec:
                                       maxLength: 32
                                       pattern: ^([0-9]+([.][0-9]*)?|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,3})?$
                                       x-kubernetes-int-or-string: true
-                                      description: Size limit of the volume; the kubelet evicts a
-                                        pod that uses more.
                                   type: object
                               required:
                               - name
@@ -8200,59 +7750,36 @@ spec:
                             x-kubernetes-list-map-keys:
                             - name
                             x-kubernetes-list-type: map
-                            description: Volumes to mount in addition to those that fedtrain mounts
-                              itself.
                           podLabels:
                             maxProperties: 32
                             type: object
-                            description: Further labels of the pods. The chart's trainingPods.allowed.labels
-                              must list them, because labels select NetworkPolicies.
                             additionalProperties:
-                              example: team-a
                               maxLength: 63
                               pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$
                               type: string
                           serviceAccountName:
-                            example: hospital-a-data
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                            title: name of a Kubernetes object
                             type: string
-                            description: ServiceAccount of the pods, for a cloud's workload identity.
-                              The chart's trainingPods.allowed.serviceAccounts must list it. No API
-                              token is mounted.
                           podAnnotations:
                             maxProperties: 32
                             type: object
-                            description: 'Annotations of the pods. The chart''s trainingPods.allowed.annotations
-                              must list them, except those that attach further networks, to which
-                              NetworkPolicies do not apply: k8s.v1.cni.cncf.io/networks (Multus),
-                              networking.gke.io/interfaces and networking.gke.io/default-interface.'
                             additionalProperties:
                               maxLength: 4096
                               type: string
                           resourceClaims:
                             items:
-                              description: Devices that each pod gets through dynamic resource allocation
-                                (DRA).
                               properties:
                                 name:
-                                  description: Name of the claim within the pod.
-                                  example: hospital-a
                                   maxLength: 40
                                   minLength: 1
                                   pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                                  title: name of lower-case letters, digits and -
                                   type: string
                                 resourceClaimTemplateName:
-                                  description: ResourceClaimTemplate in the pod's namespace, from
-                                    which each pod gets its own claim.
-                                  example: hospital-a-data
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                                  title: name of a Kubernetes object
                                   type: string
                               required:
                               - name
@@ -8263,15 +7790,8 @@ spec:
                             x-kubernetes-list-map-keys:
                             - name
                             x-kubernetes-list-type: map
-                            description: Devices, such as network cards or GPUs, that each pod gets
-                              through dynamic resource allocation. GPUs in a claim are not counted
-                              as ranks, so they need processesPerNode.
                           ipcLock:
                             type: boolean
-                            description: Whether the container keeps the capability IPC_LOCK, with
-                              which RDMA pins memory. Pod Security admits that only at the level privileged.
-                              As the pods do not run as root, a program also needs it as a file capability;
-                              a higher memlock limit on the node needs neither.
                         type: object
                         x-kubernetes-map-type: atomic
                         x-kubernetes-validations:
@@ -8285,27 +7805,21 @@ spec:
                           claimName:
                             description: Name of the PersistentVolumeClaim with the data, in the namespace
                               of the training.
-                            example: hospital-a-data
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                            title: name of a Kubernetes object
                             type: string
                           mountPath:
                             default: /data
                             description: 'Path of the data in the participant''s containers. Default:
                               /data.'
-                            example: /data
                             maxLength: 253
                             pattern: ^(/([^./:]|[.][^./:])[^/:]*)+/?$
-                            title: absolute path without colons, . and ..
                             type: string
                           subPath:
-                            example: models/base.safetensors
                             maxLength: 1024
                             minLength: 1
                             pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                            title: relative path without . and ..
                             type: string
                             description: 'Folder of the claim to mount, so that participants can share
                               a claim without seeing each other''s files. Default: the whole claim.'
@@ -8355,7 +7869,6 @@ spec:
                           others are not, so raise this before you release a model. Default: 200.'
                         maximum: 10000
                         minimum: 10
-                        title: number of records
                         type: integer
                     type: object
                   lessIsBetter:
@@ -8369,10 +7882,8 @@ spec:
                       personal_loss. For stop.metric, stop.mode takes precedence. Default: ["loss",
                       "perplexity"].'
                     items:
-                      example: accuracy
                       maxLength: 64
                       pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
-                      title: name of a metric
                       type: string
                     maxItems: 20
                     type: array
@@ -8447,10 +7958,8 @@ spec:
                     minimum: 0
                     type: integer
                   metric:
-                    example: accuracy
                     maxLength: 64
                     pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
-                    title: name of a metric
                     type: string
                     description: Metric whose total ranks the best models. By default, they are ranked
                       as in spec.stop.
@@ -8473,18 +7982,14 @@ spec:
                   claimName:
                     description: PersistentVolumeClaim in the training's namespace. It cannot be the
                       exchange volume, or a participant's data, scratch or other volume.
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                   path:
-                    example: releases/first
                     maxLength: 1024
                     minLength: 1
                     pattern: ^([^./]|[.][^./])[^/]*(/([^./]|[.][^./])[^/]*)*/?$
-                    title: relative path without . and ..
                     type: string
                     description: Folder on the claim, which must be missing or empty. Defaults to
                       the training's name.
@@ -8567,11 +8072,9 @@ spec:
                       step for each round.
                     properties:
                       experiment:
-                        example: digits
                         maxLength: 100
                         minLength: 1
                         pattern: ^[a-zA-Z0-9]([-a-zA-Z0-9_. ]*[a-zA-Z0-9])?$
-                        title: name of an experiment
                         type: string
                         description: Name of the MLflow experiment, which is created if needed; on
                           a cluster its full name is NAMESPACE/EXPERIMENT. Defaults to the name of
@@ -8592,31 +8095,25 @@ spec:
                   are created afterwards.
                 properties:
                   queueName:
-                    example: team-a
                     maxLength: 63
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
-                    title: name of a queue
                     type: string
                     description: 'Kueue LocalQueue in the training''s namespace. Each Job is created
                       suspended, and starts when Kueue admits it. Defaults to the label kueue.x-k8s.io/queue-name
                       that the training had at its start, except that topology.by: Queue needs this
                       field. With a queue, a resident training runs as PerRound.'
                   priorityClassName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: PriorityClass of the pods, as in core/v1; trainer.priorityClassName
                       takes precedence.
                   schedulerName:
-                    example: hospital-a-data
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
-                    title: name of a Kubernetes object
                     type: string
                     description: Scheduler of the pods, as in core/v1; trainer.schedulerName takes
                       precedence.
@@ -8644,7 +8141,6 @@ spec:
                   runAsUser:
                     maximum: 2147483647
                     minimum: 1
-                    title: user or group id other than root's
                     type: integer
                     default: 65532
                     description: 'User ID of the processes. null leaves an ID to the platform, but
@@ -8653,7 +8149,6 @@ spec:
                   runAsGroup:
                     maximum: 2147483647
                     minimum: 1
-                    title: user or group id other than root's
                     type: integer
                     default: 65532
                     description: 'Group ID of the processes. Default: 65532.'
@@ -8661,22 +8156,21 @@ spec:
                   fsGroup:
                     maximum: 2147483647
                     minimum: 1
-                    title: user or group id other than root's
                     type: integer
                     default: 65532
-                    description: 'Group ID of the files on volumes. Default: 65532.'
+                    description: 'Group to which Kubernetes may give all files of a volume that the
+                      pods write to. For an existing share, use its group. Default: 65532.'
                     nullable: true
                   supplementalGroups:
                     items:
                       maximum: 2147483647
                       minimum: 1
-                      title: user or group id other than root's
                       type: integer
                     maxItems: 16
                     type: array
-                    description: Further groups of the processes, such as the one that owns an NFS
-                      share. They are added to the chart's trainingPods.supplementalGroups, and also
-                      apply with Platform.
+                    description: Further groups of the processes, such as that of a share that they
+                      only read. They are added to the chart's trainingPods.supplementalGroups, and
+                      also apply with Platform.
                     x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
@@ -8714,10 +8208,8 @@ spec:
                       properties:
                         cidr:
                           description: Range of addresses that the pods may connect to, in CIDR notation.
-                          example: 10.20.0.0/16
                           maxLength: 49
                           minLength: 4
-                          title: range of addresses
                           type: string
                         ports:
                           default: []
@@ -8754,10 +8246,8 @@ spec:
                       properties:
                         cidr:
                           description: Range of addresses that the pods may connect to, in CIDR notation.
-                          example: 10.20.0.0/16
                           maxLength: 49
                           minLength: 4
-                          title: range of addresses
                           type: string
                         ports:
                           default: []
@@ -8798,10 +8288,8 @@ spec:
                       properties:
                         cidr:
                           description: Range of addresses that the pods may connect to, in CIDR notation.
-                          example: 10.20.0.0/16
                           maxLength: 49
                           minLength: 4
-                          title: range of addresses
                           type: string
                         ports:
                           default: []
@@ -10256,6 +9744,10 @@ spec:
                     - Spec
                     - Platform
                     type: string
+                  readOnlyClaims:
+                    type: boolean
+                    description: Whether readOnly in trainer.volumes protects a claim from fsGroup,
+                      as it does since 0.9.0.
                 type: object
               operator:
                 maxLength: 253

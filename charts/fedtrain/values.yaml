@@ -46,7 +46,9 @@ trainingPods:
   # Who chooses the user and groups of a training that names none: Spec for 65532, or Platform. A
   # training keeps this once its first pod has succeeded. A site uses site.fsGroup instead.
   securityAssignedBy: Spec
-  # Further group IDs of all pods, such as the one that owns an NFS share.
+  # Further group IDs of all pods, such as that of a share that they only read. For a share that they
+  # write to, set fsGroup (in a training's spec.security, site or gateway) to its group, and its top
+  # directory to mode 2770. Otherwise Kubernetes may change the group and mode of all its files.
   supplementalGroups: []
   # Addresses of your Hub mirror or proxy, as [{cidr: ..., ports: [...]}], for trainings that set no
   # network.fetchEgress. By default, the fetch may reach port 443 of public addresses.

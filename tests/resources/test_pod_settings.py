@@ -4,12 +4,15 @@ import json
 import os
 import subprocess
 import sys
+from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 import yaml
 
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
+from fedoperator.api.status import PinnedDefaults
 from fedoperator.api.validation.validate import check_training
 from fedoperator.forecast import dry_run, estimate
 from fedoperator.protocol.announcement import Announcement
@@ -299,3 +302,36 @@ def test_a_training_that_a_released_operator_started_keeps_its_jobs(tmp_path):
                 del job["spec"]["template"], expected[role]["spec"]["template"]
                 expected[role]["spec"] |= {"parallelism": 0, "completions": 1}
         assert built == expected
+
+
+def a_reader_of(claim: str, **volume) -> dict:
+    source = {"persistentVolumeClaim": {"claimName": claim}}
+    return a_script(volumes=[{"name": "more", "mountPath": "/more", **source, **volume}])
+
+
+def is_read_only(pod: dict, claim: str) -> bool:
+    """Whether the kubelet leaves the claim's files alone, whatever the pod's fsGroup."""
+    sources = [volume.get("persistentVolumeClaim", {}) for volume in pod["spec"]["volumes"]]
+    (source,) = (one for one in sources if one.get("claimName") == claim)
+    return source.get("readOnly", False)
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("given", [{}, {"readOnly": True}, {"readOnly": False}])
+def test_a_claim_that_a_trainer_only_reads_is_read_only_as_a_volume(given):
+    document = a_reader_of("corpus", **given)
+    wanted = given.get("readOnly", True)
+    assert is_read_only(build_pods(document)[Role.TRAIN], "corpus") == wanted
+    for participant in document["spec"]["participants"]:
+        participant["data"] = {"claimName": "corpus"}
+    assert is_read_only(build_pods(document)[Role.TRAIN], "corpus") == wanted
+
+
+@pytest.mark.parametrize("pinned", [None, PinnedDefaults()])
+def test_a_training_from_before_0_9_can_still_read_files_through_its_fs_group(pinned):
+    found = workloads(training_of(a_reader_of("corpus")), 1)
+    workload = next(one for one in found if one.key.role is Role.TRAIN)
+    status = workload.training.status.replace(pod_defaults=pinned, started_at=datetime.now(UTC))
+    upgraded = admission.pin_defaults(workload.training.replace(status=status), CHART)
+    job = jobs.build_job(replace(workload, training=upgraded), "controller", CHART)
+    assert not is_read_only(pod_of(job), "corpus")

@@ -6236,7 +6236,8 @@ spec:
                     minimum: 1
                     type: integer
                     default: 65532
-                    description: 'Group ID of the files on volumes. Default: 65532.'
+                    description: 'Group to which Kubernetes may give all files of a volume that the
+                      pods write to. For an existing share, use its group. Default: 65532.'
                     nullable: true
                   supplementalGroups:
                     items:
@@ -6245,9 +6246,9 @@ spec:
                       type: integer
                     maxItems: 16
                     type: array
-                    description: Further groups of the processes, such as the one that owns an NFS
-                      share. They are added to the chart's trainingPods.supplementalGroups, and also
-                      apply with Platform.
+                    description: Further groups of the processes, such as that of a share that they
+                      only read. They are added to the chart's trainingPods.supplementalGroups, and
+                      also apply with Platform.
                     x-kubernetes-list-type: atomic
                 type: object
                 x-kubernetes-validations:
@@ -7772,6 +7773,10 @@ spec:
                     - Spec
                     - Platform
                     type: string
+                  readOnlyClaims:
+                    type: boolean
+                    description: Whether readOnly in trainer.volumes protects a claim from fsGroup,
+                      as it does since 0.9.0.
                 type: object
               operator:
                 maxLength: 253

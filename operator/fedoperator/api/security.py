@@ -47,11 +47,12 @@ class Security(Model):
     """Group ID of the processes."""
 
     fs_group: Id | None = _DEFAULT_ID
-    """Group ID of the files on volumes."""
+    """Group to which Kubernetes may give all files of a volume that the pods write to. For an
+    existing share, use its group."""
 
     supplemental_groups: Annotated[list[Id], Field(max_length=16)] | None = None
-    """Further groups of the processes, such as the one that owns an NFS share. They are added to
-    the chart's trainingPods.supplementalGroups, and also apply with Platform."""
+    """Further groups of the processes, such as that of a share that they only read. They are added
+    to the chart's trainingPods.supplementalGroups, and also apply with Platform."""
 
     @property
     def ids(self) -> dict[str, int]:

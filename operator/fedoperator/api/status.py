@@ -201,6 +201,9 @@ class PinnedDefaults(StatusModel):
     security_assigned_by: AssignedBy = "Spec"
     """Who chooses the pods' user and groups, unless spec.security does."""
 
+    read_only_claims: bool | None = None
+    """Whether readOnly in trainer.volumes protects a claim from fsGroup, as it does since 0.9.0."""
+
 
 class OutputStatus(StatusModel):
     """The place of spec.output, from when the rounds have succeeded. The model is there once the

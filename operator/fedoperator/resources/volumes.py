@@ -135,6 +135,9 @@ def _add_participant_volumes(
             mounts.append(
                 {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": whole}
             )
+    # An older training may be able to read its files only because the kubelet changes their group.
+    pinned = workload.training.status.pod_defaults
+    protects_claims = pinned is not None and pinned.read_only_claims
     for volume in trainer.to_dict().get("volumes", []):
         name = f"user-{volume['name']}"
         source = {
@@ -145,6 +148,9 @@ def _add_participant_volumes(
         mount = {"name": name, "mountPath": volume["mountPath"]}
         if "emptyDir" not in source:
             mount["readOnly"] = volume["readOnly"]
+        if "persistentVolumeClaim" in source and volume["readOnly"] and protects_claims:
+            # With only a read-only mount, the kubelet would still give all files to fsGroup.
+            source["persistentVolumeClaim"] = source["persistentVolumeClaim"] | {"readOnly": True}
         if "subPath" in volume:
             mount["subPath"] = volume["subPath"]
         volumes.append({"name": name, **source})

@@ -19,7 +19,9 @@ def pin_defaults(
     has pinned already stays."""
     spec, status = training.spec, training.status
     if status.started_at is None and status.pod_defaults is None:
-        pinned = PinnedDefaults(security_assigned_by=defaults.security_assigned_by)
+        pinned = PinnedDefaults(
+            security_assigned_by=defaults.security_assigned_by, read_only_claims=True
+        )
         keys = {*KUEUE_LABELS, *defaults.copied_labels}
         copied = {key: value for key, value in (labels or {}).items() if key in keys and value}
         status = status.replace(pod_defaults=pinned, labels=copied or None)
