@@ -5,8 +5,10 @@ from typing import Any
 import pytest
 import yaml
 
+from fedoperator.api import override_warnings, share_warning
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import validate
+from fedoperator.client import cluster_fields
 from tests.support.docs import DOCS, ROOT, blocks
 
 WHOLE: dict[str, Any] = {
@@ -60,3 +62,19 @@ def test_a_piece_is_valid(text: str) -> None:
     for piece in yaml.safe_load_all(text):
         if (document := whole(piece)) is not None:
             assert [str(problem) for problem in validate.check_training(None, document)] == []
+            check_harmless(document)
+
+
+def check_harmless(document: dict[str, Any]) -> None:
+    spec = TrainingSpec.model_validate(document["spec"])
+    assert override_warnings.list_warnings(spec) == []
+    assert share_warning.find_warning(spec) is None
+
+
+def test_no_example_drops_a_common_setting_or_endangers_a_share() -> None:
+    texts = [file.read_text() for file in ROOT.glob("examples/**/*.yaml")]
+    documents = [one for text in texts for one in yaml.safe_load_all(text)]
+    trainings = [one for one in documents if one.get("kind") == WHOLE["kind"]]
+    assert len(trainings) > 10
+    for training in trainings:
+        check_harmless(cluster_fields.fill_in(training))

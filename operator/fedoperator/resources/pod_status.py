@@ -96,6 +96,8 @@ def read_failure(
         text = f"a container ended with exit code {culprit['exitCode']} ({reason})"
         if reason == "OOMKilled":
             text += f"; raise {resources}.limits.memory"
+            if role.traits.runs_script and not in_site:
+                text += ", and if you override it for one participant, repeat the GPUs there"
     return _name_node(TaskResult.from_failure(Failure.COUNTED, reason, text), pod)
 
 

@@ -37,13 +37,16 @@ NO_DEVICE = (
     "the driver offers no usable GPU; check trainer.resources.limits, CUDA_VISIBLE_DEVICES, and "
     "nvidia-smi on the node"
 )
+_ENV = "the trainer.env that this participant uses"
+"""Its own list replaces the common one, so a variable in the other list would be lost."""
+
 BROKEN_PATH = (
-    "in trainer.env, try NCCL_P2P_DISABLE=1 for the GPUs of one node, NCCL_SOCKET_IFNAME or "
+    f"in {_ENV}, try NCCL_P2P_DISABLE=1 for the GPUs of one node, NCCL_SOCKET_IFNAME or "
     "NCCL_IB_DISABLE=1 between nodes, and NCCL_DEBUG=INFO to see why"
 )
 ABORTED = (
     "a collective of NCCL timed out or failed; set trainer.hangTimeout to find a rank that hangs, "
-    "or NCCL_DEBUG=INFO in trainer.env to see NCCL's log"
+    f"or NCCL_DEBUG=INFO in {_ENV}, to see NCCL's log"
 )
 
 _LAST_ERROR = r"(?:Last error: *\n|NCCL Last Error: )"
@@ -116,7 +119,7 @@ _FAULTS = (
         r"|(unhandled cuda error|invalid usage|invalid argument) \(run with NCCL_DEBUG"
         r"|(nccl(System|Internal)Error:|unhandled system error|to the NCCL developers).*\s*"
         rf"{_LAST_ERROR}(?!.*(?i:socket|connect|peer|remote|proxy|completion))\S",
-        "NCCL failed on this node; set NCCL_DEBUG=INFO in trainer.env to see why",
+        f"NCCL failed on this node; to see why, set NCCL_DEBUG=INFO in {_ENV}",
     ),
 )
 

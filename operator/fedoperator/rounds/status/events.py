@@ -6,8 +6,10 @@ from collections.abc import Iterator, Sequence
 from fedoperator.api import (
     accelerator_warning,
     fine_tuning_warnings,
+    override_warnings,
     rank_warnings,
     score_warnings,
+    share_warning,
     strategy_warning,
     template_warning,
 )
@@ -30,7 +32,7 @@ from fedoperator.verdicts import by_label, coverage, direction, result
 from fedtrain.contract import count_alone_rounds
 
 _WARNING_STATES = frozenset({"Retrying", "Failed", "Late", "Rejected"})
-_MAX_RANK_WARNINGS = 5
+_MAX_SIMILAR_WARNINGS = 5
 
 
 def build_events(
@@ -112,8 +114,12 @@ def _spec_events(spec: TrainingSpec) -> Iterator[Event]:
     """The warnings about a new or edited spec."""
     if unused := accelerator_warning.find_warning(spec):
         yield Event(reason=accelerator_warning.REASON, message=unused, warning=True)
-    for text in rank_warnings.list_warnings(spec)[:_MAX_RANK_WARNINGS]:
+    for text in rank_warnings.list_warnings(spec)[:_MAX_SIMILAR_WARNINGS]:
         yield Event(reason=rank_warnings.REASON, message=text, warning=True)
+    for text in override_warnings.list_warnings(spec)[:_MAX_SIMILAR_WARNINGS]:
+        yield Event(reason=override_warnings.REASON, message=text, warning=True)
+    if at_risk := share_warning.find_warning(spec):
+        yield Event(reason=share_warning.REASON, message=at_risk, warning=True)
     for text in score_warnings.find_warnings(spec):
         yield Event(reason=score_warnings.REASON, message=text, warning=True)
     if revealed := template_warning.find_warning(spec):

@@ -39,6 +39,7 @@ def check_unit(task: ParticipantTask, folder: Path, reader: Reader[Any, Any]) ->
                 "the person's column, or confirms that nobody has two sentences except within one "
                 f"document: at a site with `fedtrain consent {task.training}.{task.participant} "
                 f"--one-record-per-person`, and elsewhere with {CONFIRM_UNIT_ENV}={task.uid} in "
-                "the participant's trainer.env or the shell of `fedtrain run`",
+                "the participant's trainer.env (beside the common variables) or the shell of "
+                "`fedtrain run`",
             )
     round_state.append(task, CHECKED_FILE, "")
