@@ -129,7 +129,7 @@ PREPARED_LOADERS = PrivateName[list[Any]]("accelerate", "_dataloaders")
 PREPARED_MODELS = PrivateName[list[Any]]("accelerate", "_models")
 
 # Lightning Fabric holds a model under both names. fedtrain only meets them in names of tensors.
-FABRIC_MODULES = ("_forward_module", "_original_module")
+_FABRIC_MODULES = ("_forward_module", "_original_module")
 
 # Functions for which torch has no hook, as (module, class or "", function)
 SAMPLER_PASSES = [
@@ -178,6 +178,11 @@ def require_version(library: str, version: str, fault: str) -> None:
     if _is_older(library, version):
         message = f"{library} {_get_version(library)} {fault}"
         raise ContractError("LibraryUnsupported", f"{message}; install '{library}>={version}'")
+
+
+def strip_fabric(name: str) -> str:
+    """A tensor's name as in `state_dict()`, without the parts that Lightning Fabric adds."""
+    return ".".join(part for part in name.split(".") if part not in _FABRIC_MODULES)
 
 
 def repair_llama4(model: Any) -> None:

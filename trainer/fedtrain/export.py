@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from fedtrain.cards import earlier_export
+from fedtrain.compat import strip_fabric
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
 from fedtrain.files import (
     adapter_config,
@@ -37,7 +38,6 @@ from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, digest_model, open_model
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
-from fedtrain.models.name_prefixes import strip_fabric
 from fedtrain.verify import check_digest
 
 ADAPTER_FILE = "adapter_model.safetensors"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from fedtrain import compat
+from fedtrain.compat import strip_fabric
 from fedtrain.files.layout import Array, Tiles
 from fedtrain.files.schema import Schema
 from fedtrain.models.weights import Weights, WrappedWeights
@@ -30,11 +30,6 @@ def match_names(schema: Schema, weights: Weights) -> Weights:
         return weights
     renamed = RenamedWeights(weights, lambda name: new + name.removeprefix(old))
     return renamed if wanted <= renamed.names().keys() else weights
-
-
-def strip_fabric(name: str) -> str:
-    """A tensor's name as in `state_dict()`, without the parts that Lightning Fabric adds."""
-    return ".".join(part for part in name.split(".") if part not in compat.FABRIC_MODULES)
 
 
 def _has_fabric_names(names: Iterable[str]) -> bool:
