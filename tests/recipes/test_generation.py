@@ -10,6 +10,7 @@ import transformers
 from fedtrain import contract
 from fedtrain.contract import BASE_ENV, DATA_ENV, Role
 from fedtrain.errors import ContractError
+from fedtrain.recipes.sft import scorer
 from fedtrain.recipes.sft.generation import Generator
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.sft.template import Frame
@@ -134,6 +135,16 @@ def test_a_conversation_asks_for_its_last_answer_that_fits(site):
     assert read_answers(site, "initial", "prompt") == ["w3 w6 w2 w4 w7 w2 w3 w8 w2 w4"]
     assert read_answers(site, "initial", "expected") == ["w9"]
     assert read_answers(site, "together", "expected") == ["w11"]
+
+
+def test_a_process_chooses_its_test_records_once(site):
+    site.begin("--max-test-records=3")
+    hash_record, hashed = scorer.hash_record, []
+    site.patch.setattr(scorer, "hash_record", lambda one: hashed.append(one) or hash_record(one))
+    tasks = [site.exchange.evaluate(round=number) for number in (0, 1)]
+    site.run(*tasks)
+    assert [site.exchange.receipt(task).samples for task in tasks] == [3, 3]
+    assert len(hashed) == len(ROWS)
 
 
 def test_all_metrics_cover_the_reported_records_whatever_their_order(site):

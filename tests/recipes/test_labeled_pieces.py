@@ -13,6 +13,8 @@ from fedtrain.recipes.data.tokenizing import TokenizePass
 from tests.support.recipes.parts import a_label_encoder, a_tag_encoder, an_sft_encoder
 from tests.support.recipes.records import get_tokenizer
 
+pytestmark = pytest.mark.thorough
+
 LABELS = ["flu", "cold", "gout"]
 ENCODERS = {
     "SFT": lambda options: an_sft_encoder(get_tokenizer(), options),

@@ -18,6 +18,7 @@ from fedtrain.recipes.sft.memorization import sample, shared_text, statistics
 from fedtrain.recipes.sft.memorization.check import MemorizationCheck
 from fedtrain.recipes.sft.memorization.statistics import RowScores
 from fedtrain.recipes.training.ordinary import OrdinaryLoop
+from tests.support.participant.thread_ranks import Threads
 from tests.support.recipes.notes import write_notes
 from tests.support.recipes.sft import Site, a_model, a_tokenizer
 
@@ -76,6 +77,16 @@ def test_the_sample_has_the_most_duplicated_records_and_no_copy_among_its_tests(
     assert sorted(sample.choose_sample(training, tests, np.arange(503), 10).unseen) == [1, 3]
     labeled = [a_record(n, 7000) for n in range(10, 15)]
     assert len(sample.choose_sample(training, labeled, np.arange(503), 10).unseen) == 5
+
+
+def test_ranks_share_the_hashing_and_choose_the_same_sample(monkeypatch):
+    records = [{"input_ids": [n, n % 9], "labels": [-100, n % 9]} for n in range(22)]
+    given = records[:20], records[20:], np.arange(20), 6
+    expected = repr(sample.choose_sample(*given))
+    hash_record, hashed = sample.hash_record, []
+    monkeypatch.setattr(sample, "hash_record", lambda one: hashed.append(one) or hash_record(one))
+    assert Threads(3).run(lambda ranks: repr(sample.choose_sample(*given, ranks))) == 3 * [expected]
+    assert len(hashed) == len(records)
 
 
 def test_a_long_note_with_few_copies_is_sampled_before_a_short_answer_with_many():

@@ -142,6 +142,7 @@ def test_a_compressed_copy_of_a_table_has_the_same_people(tmp_path):
     assert records.list_patients().tolist() == [0, 0, 0]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("file_limit", [1024, 64])
 def test_pieces_stay_open_up_to_the_limit_on_files(tmp_path, monkeypatch, file_limit):
     (tmp_path / "a.jsonl").write_text('{"text": "a"}\n' * 70)

@@ -12,7 +12,7 @@ import transformers
 from transformers import AutoModelForSequenceClassification as Classifier
 
 from fedtrain.contract import TRIAL_DATA_FILE, TRIAL_ENV
-from fedtrain.errors import ContractError, DataError
+from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.schema import Schema
 from fedtrain.privacy import budget
@@ -21,6 +21,7 @@ from fedtrain.recipes.data import pieces
 from fedtrain.recipes.text_classification.features import FeatureExtractor
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.own_records import OwnRecords
 from fedtrain.sealing.fixed_point import find_unsealable
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, PATIENTS, run_on_two_ranks, watch_steps
@@ -118,6 +119,28 @@ def test_a_failed_check_lists_the_unknown_labels_for_the_owner(site):
     assert "secret" not in str(caught.value)
     notes = (site.exchange.root / task.output).with_name(TRIAL_DATA_FILE).read_text()
     assert "'secret' (3)" in notes
+
+
+@pytest.mark.processes
+def test_ranks_never_train_on_two_versions_of_a_growing_file(site, tmp_path):
+    site.begin()
+    task, read = site.task(), OwnRecords.read_training
+
+    def read_in_turn(records):
+        for rank in (0, 1):
+            if rank == torch.distributed.get_rank():
+                site.write("train", site.rows[: 6 + rank])
+                split = read(records)
+            torch.distributed.barrier()
+        return split
+
+    def train():
+        with pytest.raises(TryAgain) as caught:
+            site.run(task)
+        return torch.tensor(caught.value.reason == "DataChanged")
+
+    site.patch.setattr(OwnRecords, "read_training", read_in_turn)
+    assert run_on_two_ranks(train, tmp_path / "ranks")
 
 
 def count_extracted(site):

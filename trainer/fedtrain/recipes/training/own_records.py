@@ -36,6 +36,7 @@ class OwnRecords:
         self._recipe, self._context, self._temporary = recipe, recipe.context, temporary
         self._splits: dict[bool, _Splits] = {}
         self._prepared: dict[Split, Records] = {}
+        self._selected: dict[Split, Records] = {}
         self._warnings: set[str] = set()
 
     def read_training(self) -> Split:
@@ -62,6 +63,12 @@ class OwnRecords:
             with tracker.interrupt(Stage.READING):
                 self._prepared[split] = self._recipe.prepare_records(split.records)
         return self._prepared[split]
+
+    def select_tests(self, tests: Split) -> Records:
+        """The records of every evaluation. Choosing them may read and hash the whole split."""
+        if tests not in self._selected:
+            self._selected[tests] = self._recipe.scorer.select_tests(self.prepare(tests))
+        return self._selected[tests]
 
     def find_change(self, *, with_tests: bool) -> str | None:
         """Why the records that were read earlier may no longer be used, if so."""

@@ -38,6 +38,7 @@ class Tasks(ABC):
             raise ContractError("BadRecipe", f"{message}, and spec.rounds to 1 or more")
         self._check_files(with_tests=False)
         split = self._begin_round(rnd)
+        self._check_same_files(split)
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.
         settings = recipe.settings.with_parameters(rnd.parameters)
         if context.task is not None and context.is_local_only:
@@ -59,6 +60,7 @@ class Tasks(ABC):
         if tests is None:
             message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
             raise ContractError("NoEvaluate", message)
+        self._check_same_files(tests)
         try:
             metrics = self._measure(tests)  # The check of memorization reads further files.
         finally:
@@ -73,6 +75,11 @@ class Tasks(ABC):
         own = self._records.find_change(with_tests=with_tests) if get_rank() == 0 else None
         if change := self._runner.ranks.gather(own)[0]:
             raise TryAgain("StateUnreadable", f"{change}, so a new process must read them")
+
+    def _check_same_files(self, split: Split) -> None:
+        """A file may grow between the readings of two ranks, and only rank 0 notes what it read."""
+        if len(set(self._runner.ranks.gather(split.files.digest))) > 1:
+            raise TryAgain("DataChanged", "the ranks have read different versions of the data")
 
     def _train_round(self, rnd: Round, split: Split, settings: Settings) -> None:
         self.loop.train_round(rnd, self._records.prepare(split), settings)
@@ -114,7 +121,7 @@ class OrdinaryTasks(Tasks):
         if not tests.records:
             message = "recipe.data.holdOut selects no record; raise it, or set testFiles instead"
             raise ContractError("NoEvaluate", f"{message} (a text file is only one record)")
-        records = self._recipe.scorer.select_tests(self._records.prepare(tests))
+        records = self._records.select_tests(tests)
         self._runner.fit_evaluation(self._recipe.settings)
         metrics = measure(self._runner, records)
         return metrics if self._check is None else metrics | self._check.measure()
@@ -151,5 +158,5 @@ class PrivateTasks(Tasks):
 
     def _measure(self, tests: Split) -> dict[str, Any]:
         self.loop.failures.begin(tests, "evaluation")
-        records = self._recipe.scorer.select_tests(self._records.prepare(tests))
+        records = self._records.select_tests(tests)
         return measure_privately(self._runner, records, self.loop.failures)

@@ -168,7 +168,7 @@ class MemorizationCheck:
         if planned < available:
             whole = Slice(number=1, first=1, start=0, count=planned)
             pool = sample.list_drawn(task, available, whole)
-        chosen = sample.choose_sample(training.records, tests.records, pool, self._size)
+        chosen = sample.choose_sample(training.records, tests.records, pool, self._size, ranks)
         both = chosen.list_training()
         self._runner.log(f"the base model scores {len(both) + len(chosen.tests)} records, once")
         base = _Base(

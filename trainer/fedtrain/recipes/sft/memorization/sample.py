@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from fedtrain.checkpoint import round_state
 from fedtrain.contract import ParticipantTask
+from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.log import log
 from fedtrain.participant import seeds
 from fedtrain.recipes.data import IGNORED, Split, TokenDataset
@@ -22,6 +23,7 @@ from fedtrain.recipes.training.order import Slice
 from fedtrain.supervisor.progress import tracker
 
 _ROUNDS_FILE = "trained.jsonl"
+_ONE_RANK = SingleRank()
 
 Indexes = NDArray[np.int64]
 
@@ -46,12 +48,16 @@ class Sample:
         return list(dict.fromkeys([*drawn.tolist(), *self.duplicated.tolist()]))
 
 
-def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, size: int) -> Sample:
+def choose_sample(
+    training: TokenDataset, tests: TokenDataset, pool: Indexes, size: int, ranks: Ranks = _ONE_RANK
+) -> Sample:
     """A sample of the training records in `pool`, and of the test records that copy none at all.
 
-    The hashes decide, so the order of the files and the number of ranks do not.
+    The hashes decide, so the order of the files and the number of ranks do not. This is
+    collective, because the ranks share the hashing.
     """
-    (whole, learned, lengths), (tested, answers, _) = _hash_records(training), _hash_records(tests)
+    whole, learned, lengths = _hash_records(training, ranks)
+    tested, answers, _ = _hash_records(tests, ranks)
     _, first = np.unique(whole[pool], return_index=True)
     distinct = pool[first]
     _, at, copies = np.unique(learned[pool], return_index=True, return_counts=True)
@@ -68,17 +74,20 @@ def choose_sample(training: TokenDataset, tests: TokenDataset, pool: Indexes, si
     return Sample(random=distinct[:size], duplicated=pool[at[most]], tests=own, unseen=unseen)
 
 
-def _hash_records(records: TokenDataset) -> NDArray[np.uint64]:
+def _hash_records(records: TokenDataset, ranks: Ranks) -> NDArray[np.uint64]:
     """For each record: its hash, the hash of the text that is learned, and that text's length."""
-    hashes = np.zeros((3, len(records)), np.uint64)
-    for index in range(len(records)):
-        labels = np.array((record := records[index])["labels"], "<i4")
+    start = len(records) * ranks.rank // ranks.world
+    count = len(records) * (ranks.rank + 1) // ranks.world - start
+    hashes = np.zeros((3, count), np.uint64)
+    for index in range(count):
+        record = records[start + index]
+        labels = np.array(record["labels"], "<i4")
         learned = labels[labels != IGNORED]
         whole, text = hash_record(record), blake3(learned.tobytes()).digest(8)
         hashes[:, index] = int.from_bytes(whole), int.from_bytes(text), len(learned)
         if index % 1024 == 0:
-            tracker.report(index, len(records))
-    return hashes
+            tracker.report(index, count)
+    return np.concatenate(ranks.gather(hashes), axis=1)
 
 
 def list_drawn(task: ParticipantTask, available: int, own: Slice) -> Indexes:
