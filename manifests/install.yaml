@@ -7042,8 +7042,8 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Fail: the training fails. Default:
-                      Retry.'
+                      many new participants as the quorum lacks. Late ones get twice the time, up
+                      to ten deadlines. Fail: the training fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail
@@ -7291,7 +7291,7 @@ spec:
                 type: string
                 description: Idle time after which a participant's resident pods are stopped, with
                   one minute to exit. New pods start when it is invited again. By default, pods stay
-                  until the training ends.
+                  until the training ends, or until participants that lack room take turns.
               model:
                 description: 'Source of the initial model: the script, an earlier training, or safetensors
                   files. Default: {"init": {}}.'
@@ -8120,9 +8120,9 @@ spec:
                   gang:
                     default: false
                     description: 'Start the pods of a participant with several nodes all together,
-                      or none of them. Each participant with several nodes gets a PodGroup (scheduling.k8s.io/v1beta1).
-                      If the cluster does not serve PodGroups, the pods start one by one, and the
-                      event GangUnavailable reports it. Default: false.'
+                      or none of them. This needs Volcano or KAI as schedulerName, or PodGroups (scheduling.k8s.io/v1beta1).
+                      Otherwise the pods start one by one, and the event GangUnavailable reports it.
+                      Default: false.'
                     type: boolean
                 type: object
               security:
@@ -9113,7 +9113,6 @@ spec:
               progress:
                 description: Published rounds (not counting round 0) out of spec.rounds, like 3/10.
                 maxLength: 253
-                title: text
                 type: string
               activity:
                 description: What the training is doing. The operator refreshes it when it writes
@@ -9127,12 +9126,10 @@ spec:
                   summary:
                     description: Stage and step of the first entry of `tasks`, like Training 1200/4580.
                     maxLength: 253
-                    title: text
                     type: string
                   left:
                     description: Time from `updatedAt` to `endsAt`, like 12m.
                     maxLength: 253
-                    title: text
                     type: string
                   round:
                     description: Number of the round that `roundEndsAt` is about.
@@ -9162,12 +9159,10 @@ spec:
                           description: Name of the participant that does the task; empty for fedtrain's
                             own tasks.
                           maxLength: 253
-                          title: text
                           type: string
                         role:
                           description: Role of the task, such as train, evaluate or alone.
                           maxLength: 253
-                          title: text
                           type: string
                         round:
                           description: Number of the round that the task belongs to.
@@ -9180,7 +9175,6 @@ spec:
                             It is Running if the task reports no progress, which the coordinator never
                             gets with a privacy budget.
                           maxLength: 253
-                          title: text
                           type: string
                         startedAt:
                           format: date-time
@@ -9204,7 +9198,6 @@ spec:
                           description: Tokens, records or steps per second, as `unit` says.
                         unit:
                           maxLength: 253
-                          title: text
                           type: string
                           description: 'What `speed` counts: Tokens, Records or Steps.'
                         gpuMemory:
@@ -9247,23 +9240,19 @@ spec:
                   in quarantine or out of privacy budget, like 1/2. After a success without any update
                   from some participant, the number that have contributed and of all participants.
                 maxLength: 253
-                title: text
                 type: string
               score:
                 description: The main entry of `metrics`, like accuracy=0.9.
                 maxLength: 253
-                title: text
                 type: string
               resultScore:
                 maxLength: 253
-                title: text
                 type: string
                 description: The main metric of the result, for a column of `kubectl get`.
               epsilon:
                 description: The largest epsilon that any participant has spent, and the budget, like
                   1.97 / 3.
                 maxLength: 253
-                title: text
                 type: string
               guarantee:
                 description: Which epsilon holds if that of the budget does not, and the facts from
@@ -9271,7 +9260,6 @@ spec:
                 properties:
                   caveat:
                     maxLength: 253
-                    title: text
                     type: string
                     description: What holds instead of the budget, like `4.67 against the coordinator`.
                       It is absent if nothing is known to weaken the budget.
@@ -9281,7 +9269,6 @@ spec:
                       if none does.'
                   message:
                     maxLength: 2048
-                    title: text
                     type: string
                     description: Human-readable explanation of `caveat`.
                   exposure:
@@ -9297,11 +9284,9 @@ spec:
                       hostedHolders:
                         description: The key holders without a site.
                         items:
-                          example: hospital-a
                           maxLength: 40
                           minLength: 1
                           pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
-                          title: name of lower-case letters, digits and -
                           type: string
                         maxItems: 3
                         type: array
@@ -9324,12 +9309,10 @@ spec:
                 description: Why the training makes no progress or has ended, in one CamelCase word.
                   A success has AllRoundsDone, StoppedEarly, EvaluationDone, BudgetSpent or ParticipantsMissing.
                 maxLength: 253
-                title: text
                 type: string
               message:
                 description: Human-readable explanation of the phase, and what to do about it.
                 maxLength: 2048
-                title: text
                 type: string
               participants:
                 description: Numbers of participants in the current round, by their state, such as
@@ -9358,7 +9341,6 @@ spec:
                 description: Quarantined participants, each with the last round that excludes it.
                   May be truncated.
                 maxLength: 253
-                title: text
                 type: string
               globalModel:
                 description: The last published global model, which is the result so far unless `result`
@@ -9371,18 +9353,15 @@ spec:
                     description: Path of the model's safetensors file, relative to the root of the
                       exchange volume; for several files, the path of their index.
                     maxLength: 253
-                    title: text
                     type: string
                   digest:
                     description: Digest of the model, which is the same for one file and for several
                       files. If the strategy has a state, such as momentum, the digest of the state
                       follows after a plus sign.
                     maxLength: 253
-                    title: text
                     type: string
                   baseModel:
                     maxLength: 253
-                    title: text
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
                 required:
@@ -9407,18 +9386,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -9437,7 +9413,6 @@ spec:
                     description: The metrics that are over all records, rather than means over participants.
                     items:
                       maxLength: 253
-                      title: text
                       type: string
                     maxItems: 20
                     type: array
@@ -9506,7 +9481,6 @@ spec:
                             name:
                               description: Name of the participant that measured the value.
                               maxLength: 253
-                              title: text
                               type: string
                             value:
                               description: Value of the metric that the participant measured.
@@ -9522,7 +9496,6 @@ spec:
                             name:
                               description: Name of the participant that measured the value.
                               maxLength: 253
-                              title: text
                               type: string
                             value:
                               description: Value of the metric that the participant measured.
@@ -9539,7 +9512,6 @@ spec:
                     description: The evaluators that the metrics lack, like north (Late). Only the
                       first three are named.
                     maxLength: 2048
-                    title: text
                     type: string
                   membershipRisk:
                     description: What the mean AUC of evaluation.memorization can hide.
@@ -9554,7 +9526,6 @@ spec:
                           name:
                             description: Name of the participant that measured the value.
                             maxLength: 253
-                            title: text
                             type: string
                           value:
                             description: Value of the metric that the participant measured.
@@ -9577,12 +9548,10 @@ spec:
                   claimName:
                     description: Name of the PersistentVolumeClaim with the model.
                     maxLength: 253
-                    title: text
                     type: string
                   path:
                     description: Folder of the model on that claim.
                     maxLength: 1024
-                    title: text
                     type: string
                   startedAt:
                     description: When the rounds succeeded.
@@ -9591,12 +9560,10 @@ spec:
                   reason:
                     description: How the rounds ended, which becomes the training's reason.
                     maxLength: 253
-                    title: text
                     type: string
                   message:
                     description: Human-readable explanation of `reason`.
                     maxLength: 2048
-                    title: text
                     type: string
                 required:
                 - startedAt
@@ -9607,18 +9574,15 @@ spec:
                   hub:
                     description: Name of the model on the Hugging Face Hub.
                     maxLength: 253
-                    title: text
                     type: string
                   commit:
                     description: The commit that was fetched, which the training keeps even if the
                       branch moves on.
                     maxLength: 253
-                    title: text
                     type: string
                   digest:
                     description: Digest of the fetched files.
                     maxLength: 253
-                    title: text
                     type: string
                   hasLaterFiles:
                     type: boolean
@@ -9635,21 +9599,17 @@ spec:
                   name:
                     description: Name of the earlier training.
                     maxLength: 253
-                    title: text
                     type: string
                   uid:
                     description: UID of the earlier training.
                     maxLength: 253
-                    title: text
                     type: string
                   claimName:
                     maxLength: 253
-                    title: text
                     type: string
                     description: Claim of its exchange volume, on a cluster.
                   folder:
                     maxLength: 4096
-                    title: text
                     type: string
                     description: Its --out folder, with `fedtrain run`.
                   model:
@@ -9662,18 +9622,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -9688,18 +9645,15 @@ spec:
                       hub:
                         description: Name of the model on the Hugging Face Hub.
                         maxLength: 253
-                        title: text
                         type: string
                       commit:
                         description: The commit that was fetched, which the training keeps even if
                           the branch moves on.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the fetched files.
                         maxLength: 253
-                        title: text
                         type: string
                       hasLaterFiles:
                         type: boolean
@@ -9713,7 +9667,6 @@ spec:
                   privacy:
                     description: Its differential privacy guarantee in words, or none.
                     maxLength: 2048
-                    title: text
                     type: string
                 required:
                 - name
@@ -9723,13 +9676,11 @@ spec:
                 type: object
               controllerImage:
                 maxLength: 1024
-                title: text
                 type: string
                 description: Image of the pods that prepare and aggregate. It follows upgrades until
                   the training ends.
               recipesImage:
                 maxLength: 1024
-                title: text
                 type: string
                 description: 'Image of the trainers that name none: the chart''s trainingPods.recipesImage
                   at the start.'
@@ -9751,7 +9702,6 @@ spec:
                 type: object
               operator:
                 maxLength: 253
-                title: text
                 type: string
                 description: The operator that runs the training, as namespace/name. Other operators
                   leave it alone, unless the annotation fedtrain.dev/operator names one of them.
@@ -9769,11 +9719,23 @@ spec:
                   the Jobs.
                 enum:
                 - PerRound
+              takesTurns:
+                type: boolean
+                description: True once a resident participant has waited ten minutes for others to
+                  make room.
+              failedNodes:
+                items:
+                  maxLength: 253
+                  type: string
+                maxItems: 8
+                type: array
+                description: The nodes of this cluster on which tasks have failed, with the latest
+                  one last. New pods prefer other nodes.
+                x-kubernetes-list-type: atomic
               folders:
                 description: Digest of the names of the participants that have a folder on the exchange
                   volume.
                 maxLength: 253
-                title: text
                 type: string
               preparedGeneration:
                 description: Generation of the spec for which every participant has a folder on the
@@ -9794,7 +9756,6 @@ spec:
                   of counts.
                 items:
                   maxLength: 253
-                  title: text
                   type: string
                 maxItems: 20
                 type: array
@@ -9862,7 +9823,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -9878,7 +9838,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -9918,7 +9877,6 @@ spec:
                             name:
                               description: Name of the participant that measured the value.
                               maxLength: 253
-                              title: text
                               type: string
                             value:
                               description: Value of the metric that the participant measured.
@@ -9974,7 +9932,6 @@ spec:
                         name:
                           description: Name of the participant or the evaluator.
                           maxLength: 253
-                          title: text
                           type: string
                         records:
                           maxProperties: 3
@@ -10066,18 +10023,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -10132,7 +10086,6 @@ spec:
                     description: Metric that ranked the model. The model is ignored if the spec now
                       names another one.
                     maxLength: 253
-                    title: text
                     type: string
                   mode:
                     description: Whether a larger (Max) or a smaller (Min) value of the metric was
@@ -10175,7 +10128,6 @@ spec:
                   notFinite:
                     items:
                       maxLength: 253
-                      title: text
                       type: string
                     maxItems: 1000
                     type: array
@@ -10214,18 +10166,15 @@ spec:
                         description: Path of the model's safetensors file, relative to the root of
                           the exchange volume; for several files, the path of their index.
                         maxLength: 253
-                        title: text
                         type: string
                       digest:
                         description: Digest of the model, which is the same for one file and for several
                           files. If the strategy has a state, such as momentum, the digest of the
                           state follows after a plus sign.
                         maxLength: 253
-                        title: text
                         type: string
                       baseModel:
                         maxLength: 253
-                        title: text
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
@@ -10252,7 +10201,6 @@ spec:
                       description: Metric that ranked the model. The model is ignored if the spec
                         now names another one.
                       maxLength: 253
-                      title: text
                       type: string
                     mode:
                       description: Whether a larger (Max) or a smaller (Min) value of the metric was
@@ -10295,7 +10243,6 @@ spec:
                     notFinite:
                       items:
                         maxLength: 253
-                        title: text
                         type: string
                       maxItems: 1000
                       type: array
@@ -10334,18 +10281,15 @@ spec:
                           description: Path of the model's safetensors file, relative to the root
                             of the exchange volume; for several files, the path of their index.
                           maxLength: 253
-                          title: text
                           type: string
                         digest:
                           description: Digest of the model, which is the same for one file and for
                             several files. If the strategy has a state, such as momentum, the digest
                             of the state follows after a plus sign.
                           maxLength: 253
-                          title: text
                           type: string
                         baseModel:
                           maxLength: 253
-                          title: text
                           type: string
                           description: Digest of the frozen base model with which the global model
                             was trained.
@@ -10369,7 +10313,6 @@ spec:
                     description: Metric that ranked the model. The model is ignored if the spec now
                       names another one.
                     maxLength: 253
-                    title: text
                     type: string
                   mode:
                     description: Whether a larger (Max) or a smaller (Min) value of the metric was
@@ -10412,7 +10355,6 @@ spec:
                   notFinite:
                     items:
                       maxLength: 253
-                      title: text
                       type: string
                     maxItems: 1000
                     type: array
@@ -10461,7 +10403,6 @@ spec:
                   metric:
                     description: Metric by which it is better.
                     maxLength: 253
-                    title: text
                     type: string
                   value:
                     description: Its value over the evaluators that scored both models, and those
@@ -10485,7 +10426,6 @@ spec:
                 type: object
               unconfirmedTarget:
                 maxLength: 2048
-                title: text
                 type: string
                 description: Names the missing evaluators that kept the last evaluation from meeting
                   stop.target.
@@ -10518,7 +10458,6 @@ spec:
                     truncated:
                       items:
                         maxLength: 253
-                        title: text
                         type: string
                       maxItems: 1000
                       type: array
@@ -10576,7 +10515,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -10592,7 +10530,6 @@ spec:
                         name:
                           description: Name of the participant that measured the value.
                           maxLength: 253
-                          title: text
                           type: string
                         value:
                           description: Value of the metric that the participant measured.
@@ -10627,7 +10564,6 @@ spec:
                         Reconciling, OutputWarning, WeightWarning or AcceleratorWarning.'
                       maxLength: 253
                       minLength: 1
-                      title: text
                       type: string
                     status:
                       description: Whether the condition is True, False or Unknown.
@@ -10640,13 +10576,11 @@ spec:
                       description: Reason for the status in one CamelCase word, which events and metrics
                         also use.
                       maxLength: 253
-                      title: text
                       type: string
                     message:
                       description: Human-readable explanation of the reason, and what to do about
                         it.
                       maxLength: 2048
-                      title: text
                       type: string
                     lastTransitionTime:
                       description: Time of the last change of the condition's status.
@@ -11188,6 +11122,16 @@ spec:
                 required:
                 - minimum
                 type: object
+              timeLimits:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: Seconds that replace quorum.deadline for each participant that was late
+                  although a quorum needed it. At most ten deadlines apply, and at twenty it is not
+                  invited again.
+                additionalProperties:
+                  minimum: 0
+                  type: number
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -11255,6 +11199,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11380,6 +11329,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11509,6 +11463,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11632,6 +11591,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11779,6 +11743,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11903,6 +11872,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12043,6 +12017,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -12255,6 +12234,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12530,6 +12514,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12726,6 +12715,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12854,6 +12848,11 @@ spec:
                       type: string
                       description: When all pods of the latest attempt were first ready. With 500
                         or more invited participants, it is removed when the task ends.
+                    turnAt:
+                      format: date-time
+                      type: string
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12995,6 +12994,11 @@ spec:
                     type: string
                     description: When all pods of the latest attempt were first ready. With 500 or
                       more invited participants, it is removed when the task ends.
+                  turnAt:
+                    format: date-time
+                    type: string
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string

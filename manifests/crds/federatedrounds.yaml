@@ -308,6 +308,16 @@ spec:
                 required:
                 - minimum
                 type: object
+              timeLimits:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: Seconds that replace quorum.deadline for each participant that was late
+                  although a quorum needed it. At most ten deadlines apply, and at twenty it is not
+                  invited again.
+                additionalProperties:
+                  minimum: 0
+                  type: number
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -378,8 +388,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -508,8 +518,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -642,8 +652,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -770,8 +780,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -922,8 +932,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1051,8 +1061,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1196,8 +1206,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1413,8 +1423,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1693,8 +1703,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1894,8 +1904,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2027,8 +2037,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2173,8 +2183,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -2358,8 +2358,8 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Fail: the training fails. Default:
-                      Retry.'
+                      many new participants as the quorum lacks. Late ones get twice the time, up
+                      to ten deadlines. Fail: the training fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail

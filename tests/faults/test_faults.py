@@ -122,7 +122,7 @@ PLANTED = """
 import types
 from fedoperator.rounds import decide, phases as life
 decide.phases = types.SimpleNamespace(**vars(life))
-decide.phases.init_status = lambda context, record: record
+decide.phases.init_status = lambda context, record, previous: record
 """
 """A planted bug: the operator uses a FederatedRound whose first status was never written."""
 

@@ -5120,8 +5120,8 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Fail: the training fails. Default:
-                      Retry.'
+                      many new participants as the quorum lacks. Late ones get twice the time, up
+                      to ten deadlines. Fail: the training fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail
@@ -9202,6 +9202,16 @@ spec:
                 required:
                 - minimum
                 type: object
+              timeLimits:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: Seconds that replace quorum.deadline for each participant that was late
+                  although a quorum needed it. At most ten deadlines apply, and at twenty it is not
+                  invited again.
+                additionalProperties:
+                  minimum: 0
+                  type: number
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -9272,8 +9282,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9402,8 +9412,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9536,8 +9546,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9664,8 +9674,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -9816,8 +9826,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9945,8 +9955,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10090,8 +10100,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10307,8 +10317,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10587,8 +10597,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10788,8 +10798,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10921,8 +10931,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When other resident pods last made room for the task, which then
-                        has a deadline to start.
+                      description: When its last wait for resident pods ended, after which it has
+                        a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11067,8 +11077,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When other resident pods last made room for the task, which then
-                      has a deadline to start.
+                    description: When its last wait for resident pods ended, after which it has a
+                      deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -48,7 +48,7 @@ class Quorum(Model):
     on_miss: Literal["Retry", "Fail"] = "Retry"
     """What happens if too few participants report. Retry: the operator keeps the reported updates
     and invites the failed participants again, with as many new participants as the quorum lacks.
-    Fail: the training fails."""
+    Late ones get twice the time, up to ten deadlines. Fail: the training fails."""
 
 
 class Quarantine(Model):

@@ -42,7 +42,7 @@ _UNDELIVERED = Trait.HOLDS_RESULT | Trait.INTERRUPTS_UPLOAD
 _GROUPS = {
     # Nobody needs to act.
     ("", "Queued", "PullingImage", "Fetching", "CheckingOutput"): Row(traits=Trait.PASSES),
-    ("AwaitingTurn",): Row(traits=Trait.PASSES),
+    ("AwaitingTurn", "DeadlineExtended"): Row(traits=Trait.PASSES),
     ("Downloading", "Uploading", "UploadOverdue"): Row(traits=Trait.PASSES),
     ("Late", "Removed", "RoundGivenUp", "InitialModelReassigned"): Row(traits=Trait.PASSES),
     ("Disrupted", "MultiAttach", "NodeLost", "PodRejected"): Row(traits=Trait.PASSES),
@@ -61,6 +61,7 @@ _GROUPS = {
     ),
     # The round.
     ("QuorumMissed", "KeyHoldersAway"): Row(COORDINATOR, traits=Trait.LACKS_RESULTS),
+    ("TooSlow",): Row(COORDINATOR, "must raise spec.quorum.deadline, or shorten the rounds"),
     ("NotEnoughParticipants",): Row(COORDINATOR, "must add participants, or lower the quorum"),
     ("SetChanged", "TasksDiffer", "TooFewUpdates", "SetInvalid"): Row(COORDINATOR, _AS_STATED),
     ("KeyHolderRestored",): Row(COORDINATOR, _AS_STATED, Trait.MAY_NEED_NEW_TRAINING),

@@ -160,6 +160,9 @@ class TaskEnd(StatusModel):
 Durations = Annotated[
     dict[str, Annotated[float, Field(ge=0)]], Field(max_length=10, json_schema_extra=ATOMIC)
 ]
+TimeLimits = Annotated[
+    dict[str, Annotated[float, Field(ge=0)]], Field(max_length=1000, json_schema_extra=ATOMIC)
+]
 RoundPhase = Literal[
     "Preparing",
     "Initialising",
@@ -236,6 +239,10 @@ class RoundStatus(StatusModel):
     quorum: PinnedQuorum | None = None
     """The values of spec.quorum in all training tasks of a round with secure aggregation. They stay
     the same if you edit spec.quorum, because key holders refuse updates whose tasks differ."""
+
+    time_limits: TimeLimits | None = None
+    """Seconds that replace quorum.deadline for each participant that was late although a quorum
+    needed it. At most ten deadlines apply, and at twenty it is not invited again."""
 
     misses: int = 0
     """Number of times that the round missed its quorum, or lacked key holders."""

@@ -43,6 +43,7 @@ from fedoperator.protocol.notices import IDLE_PHASES
 from fedoperator.report.text.sites_table import SiteView
 from fedoperator.rounds.decide import decide
 from fedoperator.rounds.jobs import resident_pods
+from fedoperator.rounds.participants import extra_time
 from fedoperator.rounds.plan import Plan
 from fedoperator.rounds.privacy import readiness, restored_holders
 from fedoperator.rounds.status import activity, outlook, stuck_tasks
@@ -468,6 +469,8 @@ class Runner:
             return None
         current = self._get_round(status.round)
         if current is not None and stuck_tasks.is_trying_again(current.status):
+            return None
+        if current is not None and extra_time.will_extend(self._training.spec, current.status):
             return None
         is_stuck = current is not None and outlook.is_hopeless(self._training, current, self._tried)
         unrecoverable = is_stuck and not self._is_listening

@@ -175,7 +175,10 @@ def _continue_output(
 
 def _sync_rounds(context: Context, stored: Rounds) -> Rounds:
     """Bring the stored rounds up to date, and create the current one if it is missing."""
-    rounds = {n: _sync_round(context, phases.init_status(context, r)) for n, r in stored.items()}
+    rounds = {
+        n: _sync_round(context, phases.init_status(context, rnd, stored.get(n - 1)))
+        for n, rnd in stored.items()
+    }
     number = context.training.status.round
     if max(rounds, default=-1) < number:
         missing = phases.create_missing_round(context, rounds.get(number - 1))

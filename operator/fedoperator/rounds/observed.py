@@ -38,7 +38,10 @@ QUEUED = "Queued"
 """Reason of a task whose Job waits for its turn in one of Kueue's queues."""
 
 AWAITING_TURN = "AwaitingTurn"
-"""Reason of a task that lacks room, for which other participants' resident pods will stop."""
+"""Reason of a task that will start once resident pods have finished other tasks."""
+
+TOO_SLOW = "TooSlow"
+"""Reason of a training whose quorum needs a participant that is late even with the most time."""
 
 INADMISSIBLE = "Inadmissible"
 """Reason of a task whose Job Kueue cannot admit, for example because its queue does not exist."""

@@ -23,6 +23,7 @@ from fedoperator.rounds.output import output_check
 from fedoperator.rounds.participants import (
     contributions,
     deadline,
+    extra_time,
     quarantine,
     quorum,
     quorum_retry,
@@ -76,7 +77,7 @@ def begin_round(context: Context, number: int, previous: FederatedRound | None) 
             spent=spent,
         ),
     )
-    return init_status(context, rnd)
+    return init_status(context, rnd, previous)
 
 
 def create_missing_round(context: Context, previous: FederatedRound | None) -> FederatedRound:
@@ -90,7 +91,9 @@ def create_missing_round(context: Context, previous: FederatedRound | None) -> F
     return rnd.with_status(participants=[], aggregation=None)
 
 
-def init_status(context: Context, rnd: FederatedRound) -> FederatedRound:
+def init_status(
+    context: Context, rnd: FederatedRound, previous: FederatedRound | None
+) -> FederatedRound:
     """Give a round its first status, unless it has one."""
     if rnd.status.started_at is not None:
         return rnd
@@ -98,6 +101,7 @@ def init_status(context: Context, rnd: FederatedRound) -> FederatedRound:
     return rnd.with_status(
         started_at=context.now,
         participants=[TaskStatus(name=name) for name in rnd.spec.invited if number > 0],
+        time_limits=extra_time.carry(context.spec, previous),
         prepare=exchange_setup.find_orphan(context, Role.PREPARE, number),
         aggregation=exchange_setup.find_orphan(context, Role.AGGREGATE, number),
     )
@@ -174,7 +178,7 @@ def _advance_training(context: Context, rnd: FederatedRound) -> RoundStatus:
         return privacy_budget.give_up_round(rnd.status)
     if restored_holders.find_blocker(context, rnd.status):
         return restored_holders.stop_training(rnd.status)
-    status = deadline.enforce(context, rnd)
+    status = extra_time.extend(context, rnd.status, deadline.enforce(context, rnd))
     state = quorum.check(status.participants, spec.quorum)
     current = rnd.replace(status=status)
     # The quorum must be within reach without those who are stalled, or more are invited.

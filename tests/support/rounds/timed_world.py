@@ -20,6 +20,7 @@ from tests.support.rounds.resident_simulator import ResidentCluster
 from tests.support.rounds.simulator import SimulatedCluster, a_training
 
 MINUTE = timedelta(minutes=1)
+BROKEN_NODE = "gpu-0"
 
 
 def a_readme_cluster(**changes: Any) -> SimulatedCluster:
@@ -38,6 +39,7 @@ class TimedWorld:
         minutes: How long each participant trains in a round, if not for 20 minutes.
         nodes: How many there are.
         shortage: The reason of a Job without a node.
+        is_broken: Whether every script crashes on the first node, which the scheduler favors.
         lingers: Whether scripts keep running after their loop, until their Job is deleted.
     """
 
@@ -45,9 +47,11 @@ class TimedWorld:
     minutes: dict[str, float] = field(default_factory=dict)
     nodes: int = 8
     shortage: str = "Unschedulable"
+    is_broken: bool = False
     lingers: bool = False
     stopped: list[AttemptKey] = field(default_factory=list)
     """The attempts that the operator stopped while they ran."""
+    crashed: list[AttemptKey] = field(default_factory=list)
     messages: dict[str, str] = field(default_factory=dict)
     """The training's first message for each reason."""
     _placed: dict[AttemptKey, str] = field(default_factory=dict)
@@ -125,7 +129,8 @@ class TimedWorld:
                 continue
             nodes = (f"gpu-{number}" for number in range(self.nodes))
             if free := [node for node in nodes if node not in self._placed.values()]:
-                self._placed[key] = free[0]
+                avoided = cluster.workloads[key].avoided_nodes
+                self._placed[key] = min(free, key=avoided.count)
                 cluster._replace(key, problem=None)
             else:
                 cluster.fail_to_start(key, self.shortage)
@@ -135,7 +140,10 @@ class TimedWorld:
         for key in sorted(cluster.active_tasks(), key=lambda key: key.round):
             job = self._find_job(key)
             has_room = job in self._placed or not key.participant
-            if has_room and job not in map(self._find_job, self._ends):
+            if self.is_broken and self._placed.get(job) == BROKEN_NODE:
+                cluster.fail(key, node=BROKEN_NODE)
+                self.crashed.append(key)
+            elif has_room and job not in map(self._find_job, self._ends):
                 cluster.mark_ready(key)
                 self._ends[key] = cluster.now + self._measure(key)
 

@@ -31,7 +31,7 @@ from fedoperator.rounds.observed import (
     Problem,
     WorkloadState,
 )
-from fedoperator.rounds.participants import absence, deadline
+from fedoperator.rounds.participants import absence, deadline, extra_time
 from fedoperator.rounds.privacy import privacy_budget, secagg
 from fedoperator.rounds.workloads import workload_name
 from fedtrain import contract
@@ -47,7 +47,7 @@ def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
         return deadline.account_for_outage(context, rnd, role, task, updated)
 
     number = rnd.spec.round
-    status = rnd.status.map_tasks(update)
+    status = extra_time.shorten(context, rnd.status, rnd.status.map_tasks(update))
     if status.phase == "Gathering":
         status = secagg.apply_gathering(context, number, status)
     elif status.phase == "Opening":
@@ -70,7 +70,7 @@ def explain_pending(context: Context, rnd: FederatedRound) -> FederatedRound:
 
 def _explain_missing_job(context: Context, key: AttemptKey, task: TaskStatus) -> TaskStatus:
     name = workload_name(context.training.name, key)
-    problem = context.find_problem(name, key)
+    problem = context.find_problem(name, key) or turns.explain_overtaking(context, key)
     if problem is None:
         # Its resident pods may have found room, and be busy with an earlier task.
         has_waited = task.reason in (AWAITING_TURN, *LACKING_ROOM)

@@ -14,9 +14,16 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.observed import AWAITING_TURN, HUB, LACKING_ROOM, Problem, WorkloadStatus
+from fedoperator.rounds.observed import (
+    AWAITING_TURN,
+    HUB,
+    LACKING_ROOM,
+    AttemptKey,
+    Problem,
+    WorkloadStatus,
+)
 from fedoperator.rounds.plan import Event
-from fedtrain.contract import CODECS
+from fedtrain.contract import CODECS, Role
 
 IDLE_SECONDS = 1.0
 """Replaces spec.idleTimeout while resident pods must free their GPUs for new pods."""
@@ -41,6 +48,16 @@ def explain_waiting(context: Context) -> Context:
         if workloads.get(job.key) == job:
             workloads[job.key] = explained
     return replace(context, resident_jobs=residents, workloads=workloads)
+
+
+def explain_overtaking(context: Context, key: AttemptKey) -> Problem | None:
+    """Why an evaluation waits whose pods began the next round first, as they do after a failure."""
+    resident = context.resident_jobs.get(key.resident)
+    if key.role is not Role.EVALUATE or resident is None or resident.busy is None:
+        return None
+    if resident.busy.round <= key.round:
+        return None
+    return Problem(reason=AWAITING_TURN, message="its resident pods train the next round first")
 
 
 def have_begun(context: Context) -> bool:

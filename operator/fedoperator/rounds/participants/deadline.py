@@ -10,7 +10,7 @@ is missing, or while they wait for their turn in `fedtrain run`, which is sure t
 A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
 because another attempt would only train again and then meet the same line. So does a site that went
 silent, whose output may be finished. See also `outages`, `common.pauses`, and `absence` for sites
-that never start or that miss an evaluation.
+that never start or that miss an evaluation, and `extra_time` for slow ones that the quorum needs.
 """
 
 import math
@@ -36,19 +36,15 @@ from fedoperator.rounds.observed import (
     UPLOADING,
     Failure,
 )
-from fedoperator.rounds.participants import absence, outages
+from fedoperator.rounds.participants import absence, extra_time, outages
+from fedoperator.rounds.participants.extra_time import LONGEST, MAX_DEADLINES
 from fedtrain.contract import Role
 
 OPENING_TIMEOUT = timedelta(minutes=30)
 """Time limit for the task of a key holder if the training has no quorum.deadline."""
 
-MAX_DEADLINES = 10
-"""How many deadlines a task with an extension may take in all, before the round goes on, fails or
-invites others. Otherwise a site could hold up the round forever by claiming to upload."""
-
 _MOVING = (UPLOADING, UPLOAD_OVERDUE)
 _INTERRUPTED = reasons.select(Trait.INTERRUPTS_UPLOAD)
-_LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
 
 
 def enforce(
@@ -68,11 +64,11 @@ def enforce(
             ends_at = _evaluation_ends_at(context, status)
             if ends_at is None or context.now < ends_at:
                 return _mark_overdue(task)
-            return _mark_late(context, role, task, was_awaited=True)
+            return _mark_late(context, status, role, task, was_awaited=True)
         is_awaited = must_wait if role is Role.TRAIN else _is_needed(context, status, role, task)
         if is_awaited and _has_extension(context, clocked, role, task):
             return _mark_overdue(task)
-        return _mark_late(context, role, task)
+        return _mark_late(context, status, role, task)
 
     status = _update_clocks(context, _track_absences(context, rnd))
     if context.spec.suspend:
@@ -133,7 +129,7 @@ def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
     """The time limit of a task. Key holders always have a time limit, so that the round asks a late
     one again, or asks the third key holder instead."""
     if quorum.deadline is not None:
-        return min(parse_duration(quorum.deadline), _LONGEST)
+        return min(parse_duration(quorum.deadline), LONGEST)
     return OPENING_TIMEOUT if role is Role.OPEN else None
 
 
@@ -145,7 +141,7 @@ def _stretch_for_fine_tuning(
     is_busy = task.state == "Running" or task.reason in LACKING_ROOM
     if role is not Role.PERSONALIZE or not is_busy:
         return limit
-    rounds = min(context.spec.fine_tune_rounds or 1, _LONGEST / limit)
+    rounds = min(context.spec.fine_tune_rounds or 1, LONGEST / limit)
     return limit * math.ceil(rounds)
 
 
@@ -166,9 +162,11 @@ def _clock_ends_at(
     if role not in clocks:
         return None
     start = task.started_at if task.state == "Running" else clocks[role]
+    if task.state == "Running":
+        limit = extra_time.find_limit(context.spec.quorum, status, role, task.name) or limit
     if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
         # The task trains all rounds, and then evaluates.
-        limit = min(limit * (status.global_model.round + 1), _LONGEST)
+        limit = min(limit * (status.global_model.round + 1), LONGEST)
     limit = _stretch_for_fine_tuning(context, role, task, limit)
     if start is None:
         return None
@@ -233,7 +231,9 @@ def _allow_for_turn(
     for _, other in rnd.status.tasks():
         is_here = context.spec.site_for(other.name) is None
         if other.state == "Late" and other.started_at is not None and is_here:
-            due = max(due, context.find_end(other.started_at, 2 * limit))
+            longer = extra_time.find_limit(context.spec.quorum, rnd.status, role, other.name)
+            ran = _stretch_for_fine_tuning(context, role, task, longer) if longer else limit
+            due = max(due, context.find_end(other.started_at, ran + limit))
     return due
 
 
@@ -353,10 +353,17 @@ def _update_clocks(context: Context, status: RoundStatus) -> RoundStatus:
 
 
 def _mark_late(
-    context: Context, role: Role, task: TaskStatus, *, was_awaited: bool = False
+    context: Context,
+    status: RoundStatus,
+    role: Role,
+    task: TaskStatus,
+    *,
+    was_awaited: bool = False,
 ) -> TaskStatus:
     ran, limit = task.state == "Running", context.spec.quorum.deadline
     text = f"not reported within quorum.deadline ({limit})"
+    if longer := extra_time.find_limit(context.spec.quorum, status, role, task.name):
+        text = f"not reported within its extended deadline ({extra_time.format_limit(longer)})"
     if was_awaited:
         text = f"not reported within {MAX_DEADLINES} times quorum.deadline ({limit})"
     elif task.state == "Invited" and task.not_before is not None:

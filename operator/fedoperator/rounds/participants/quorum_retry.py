@@ -7,7 +7,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.attempts import retry
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.participants import quarantine, quorum, selection
+from fedoperator.rounds.participants import extra_time, quarantine, quorum, selection
 from fedoperator.rounds.privacy import privacy_budget
 
 
@@ -18,7 +18,7 @@ def invite_more(context: Context, rnd: FederatedRound, stalled: Container[str]) 
     spec, status = context.spec, rnd.status
     spent = privacy_budget.list_spent(spec, rnd)
     again = {p.name for p in status.participants if p.is_lost and spec.participant(p.name)}
-    again -= {*spent}
+    again -= {*spent, *extra_time.list_exhausted(spec, status)}
     others = _pick_replacements(context, rnd, spent, stalled)
     broken = quorum.find_fatal_failure(status.participants, spec.participants)
     is_strict = quorum.ends_training(status.participants, spec.quorum)

@@ -22,13 +22,14 @@ from fedoperator.rounds.observed import (
     PULLING_IMAGE,
     QUEUED,
     SITE_AWAY,
+    TOO_SLOW,
     UPLOAD_OVERDUE,
     VOLUME_CONFLICT,
     AttemptKey,
     Problem,
 )
 from fedoperator.rounds.output import output_check
-from fedoperator.rounds.participants import absence, quorum
+from fedoperator.rounds.participants import absence, extra_time, quorum
 from fedoperator.rounds.participants.quorum import QuorumState
 from fedoperator.rounds.privacy import abandonment, readiness, restored_holders, secagg
 from fedoperator.rounds.scores import early_stopping, evaluation
@@ -178,6 +179,20 @@ def _check_delays(context: Context, rounds: Rounds) -> _Delay | None:
     return None if turn is None else _Delay(reason=turn.reason, message=turn.message)
 
 
+def _check_extra_time(context: Context, rounds: Rounds) -> _Delay | None:
+    current = rounds[max(rounds)].status
+    for task in current.participants:
+        limit = extra_time.find_limit(context.spec.quorum, current, Role.TRAIN, task.name)
+        if limit is not None and task.is_live:
+            longer = extra_time.format_limit(limit)
+            text = (
+                f"participant {task.name} was late, so it may take {longer} while the quorum "
+                "needs it; raise spec.quorum.deadline to that if it is always slow"
+            )
+            return _Delay(reason="DeadlineExtended", message=text)
+    return None
+
+
 _CHECKS = (
     _check_restores,
     _check_key_holders,
@@ -187,6 +202,7 @@ _CHECKS = (
     _check_sites,
     _check_output,
     _check_delays,
+    _check_extra_time,
 )
 
 
@@ -225,6 +241,18 @@ def _describe_other_sites(worst: TaskStatus, stuck: Sequence[TaskStatus]) -> str
 def _quorum_problem(training: Training, status: RoundStatus) -> Problem:
     """Why a round in which too few participants can still report is blocked."""
     minimum, count = training.spec.quorum.minimum, len(training.spec.participants)
+    slow = extra_time.list_exhausted(training.spec, status)
+    if count >= minimum and slow and status.not_before is None:  # nobody else will be invited
+        limit = extra_time.find_limit(training.spec.quorum, status, Role.TRAIN, slow[0])
+        assert limit is not None, "it has had the longest limit"
+        most = extra_time.format_limit(limit)
+        message = (
+            f"the quorum needs {join_truncated(slow)}, which did not report even within {most} "
+            f"({extra_time.MAX_DEADLINES} deadlines); raise spec.quorum.deadline above {most}, or "
+            "if the script hangs, fix it and then suspend and resume the training; reported "
+            "updates are kept"
+        )
+        return Problem(reason=TOO_SLOW, message=message)
     if count >= minimum:
         return Problem(reason="QuorumMissed", message=describe_missed_quorum(training, status))
     message = (
@@ -243,7 +271,9 @@ def describe_missed_quorum(training: Training, status: RoundStatus) -> str:
     shown = zip(lost, CAUSE_LIMITS, strict=False)
     causes = "; ".join(f"{p.name}: {p.reason}: {p.message[:limit]}" for p, limit in shown)
     remedy = "fix these failures"
-    if training.spec.quorum.minimum > 1:
+    if all(extra_time.has_overrun(task) for task in lost):
+        remedy = "raise spec.quorum.deadline"
+    elif training.spec.quorum.minimum > 1:
         remedy += ", or lower spec.quorum.minimum"
         if training.spec.key_holders:  # or else every participant refuses its task
             remedy += ", but not below the roster's minimum"

@@ -8,6 +8,7 @@ from fedoperator.api.base import parse_duration
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds.participants import extra_time
 from fedtrain.contract import Role, Stage
 
 USUAL_WAIT = timedelta(minutes=1)
@@ -48,7 +49,7 @@ def expect_round_end(
     if not number or current.is_over or current.started_at is None:
         return None
     own = [task for task in tasks if task.role == Role.TRAIN and task.round == number]
-    ends = [end for task in own if (end := _expect_task_end(spec, task, now)) is not None]
+    ends = [end for task in own if (end := _expect_task_end(spec, current, task, now)) is not None]
     before = rounds[-2].status.durations if len(rounds) > 1 else {}
     aggregation = timedelta(seconds=sum(before.get(phase, 0.0) for phase in _AFTER_TRAINING))
     if ends and len(ends) == sum(task.is_open for task in current.participants):
@@ -100,11 +101,15 @@ def _list_starts(status: RoundStatus) -> list[datetime]:
     return [task.started_at for task in status.participants if task.started_at is not None]
 
 
-def _expect_task_end(spec: TrainingSpec, task: TaskActivity, now: datetime) -> datetime | None:
+def _expect_task_end(
+    spec: TrainingSpec, status: RoundStatus, task: TaskActivity, now: datetime
+) -> datetime | None:
     if task.stage == Stage.UPLOADING:
         return now
     if task.stage != Stage.TRAINING or task.ends_at is None:
         return None
     if spec.quorum.deadline is None or task.started_at is None:
         return task.ends_at
-    return max(now, min(task.ends_at, task.started_at + parse_duration(spec.quorum.deadline)))
+    longer = extra_time.find_limit(spec.quorum, status, Role.TRAIN, task.name)
+    limit = longer or parse_duration(spec.quorum.deadline)
+    return max(now, min(task.ends_at, task.started_at + limit))

@@ -11,7 +11,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds.model import gpu_failures
-from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, Failure
+from fedoperator.rounds.observed import GLOBAL_MODEL_LOST, TOO_SLOW, Failure
 from fedoperator.rounds.status import stuck_tasks
 from fedtrain.contract import Role
 
@@ -63,6 +63,8 @@ def is_hopeless(training: Training, current: FederatedRound, tried: set[Role]) -
     or volume. `tried` are the roles that it has started, since older failures may be cured."""
     status, output, init = current.status, current.status.output, current.status.init
     if status.abandoned is not None and status.abandoned.reason == training.status.reason:
+        return True
+    if training.status.reason == TOO_SLOW:
         return True
     if output and output.state == "Retrying" and output.failure == Failure.CONTRACT:
         return Role.OUTPUT in tried

@@ -1,0 +1,136 @@
+"""Gives more time to a slow participant without which a round has no quorum.
+
+Another attempt with the same limit would only be stopped at the same step, so each one gets twice
+the time of the last, up to `MAX_DEADLINES`. Only the operator's clock changes. The task keeps
+quorum.deadline, because with secure aggregation all participants must sign the same task.
+
+`RoundStatus.time_limits` holds seconds rather than factors, so that they do not multiply a deadline
+that the user has raised meanwhile.
+"""
+
+from datetime import timedelta
+
+from fedoperator.api.base import parse_duration, truncate_time
+from fedoperator.api.participation import Quorum
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus
+from fedoperator.api.training import TrainingSpec
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import Failure
+from fedtrain.contract import Role
+
+MAX_DEADLINES = 10
+"""How many deadlines a task with an extension may take in all. Otherwise a script that hangs, or a
+site that claims to upload, could hold up the round forever."""
+
+LONGEST = timedelta(days=36500)  # keeps the sum of many deadlines within the range of datetime
+
+
+def find_limit(quorum: Quorum, status: RoundStatus, role: Role, name: str) -> timedelta | None:
+    """The longer limit that replaces quorum.deadline for a participant's running task, if any.
+
+    Its evaluation, fine-tuning and baseline get it too, because they have no second chance.
+    """
+    seconds = (status.time_limits or {}).get(name)
+    if seconds is None or not _applies(quorum) or not role.traits.runs_script:
+        return None
+    if role is Role.TRAIN and status.quorum_at is not None:
+        return None
+    deadline = _read_deadline(quorum)
+    limit = min(timedelta(seconds=seconds), deadline * MAX_DEADLINES)
+    return limit if limit > deadline else None
+
+
+def list_exhausted(spec: TrainingSpec, status: RoundStatus) -> list[str]:
+    """The participants that were late even with the longest limit, and get no further attempt."""
+    if not status.time_limits or not _applies(spec.quorum):
+        return []
+    most = (_read_deadline(spec.quorum) * MAX_DEADLINES).total_seconds()
+    late = (p.name for p in status.participants if p.state == "Late" and spec.participant(p.name))
+    return [name for name in late if status.time_limits.get(name, 0) >= 2 * most]
+
+
+def will_extend(spec: TrainingSpec, status: RoundStatus) -> bool:
+    """Whether a late participant is about to try again with more time."""
+    slow = {task.name for task in status.participants if has_overrun(task)}
+    return status.not_before is not None and bool(slow - {*list_exhausted(spec, status)})
+
+
+def extend(context: Context, before: RoundStatus, status: RoundStatus) -> RoundStatus:
+    """Double the limits of the participants that have become late since `before`."""
+    quorum = context.spec.quorum
+    if not _applies(quorum) or status.quorum_at is not None:
+        return status
+    deadline = _read_deadline(quorum)
+    limits = dict(status.time_limits or {})
+    for old, task in zip(before.participants, status.participants, strict=True):
+        if old.state == "Running" and has_overrun(task):
+            used = find_limit(quorum, status, Role.TRAIN, task.name) or deadline
+            limits[task.name] = 2 * used.total_seconds()
+        if task.name in limits and _may_be_cured(context, task):
+            limits[task.name] = min(limits[task.name], MAX_DEADLINES * deadline.total_seconds())
+    return status.replace(time_limits=limits or None)
+
+
+def shorten(context: Context, before: RoundStatus, status: RoundStatus) -> RoundStatus:
+    """Halve the limits of those that have reported since `before`, in under a quarter of them.
+
+    So rare hangs do not add up over the rounds. Only a first attempt shows what a participant
+    needs, because a later one may have resumed from a checkpoint.
+    """
+    if not status.time_limits:
+        return status
+    limits = dict(status.time_limits)
+    for old, task in zip(before.participants, status.participants, strict=True):
+        has_reported = old.state == "Running" and task.state == "Reported" and task.attempt == 1
+        if has_reported and old.started_at is not None:
+            took = (context.now - old.started_at).total_seconds()
+            if task.name in limits and took < limits[task.name] / 4:
+                limits[task.name] /= 2
+    return status.replace(time_limits=limits)
+
+
+def carry(spec: TrainingSpec, previous: FederatedRound | None) -> dict[str, float] | None:
+    """The limits that a new round inherits, without those that did not lead to an update."""
+    if previous is None or not previous.status.time_limits or not _applies(spec.quorum):
+        return None
+    deadline = _read_deadline(spec.quorum).total_seconds()
+    late = {task.name for task in previous.status.participants if task.state == "Late"}
+    limits = {
+        name: min(seconds, MAX_DEADLINES * deadline)
+        for name, seconds in previous.status.time_limits.items()
+        if seconds > deadline and name not in late and spec.participant(name)
+    }
+    return limits or None
+
+
+def format_limit(limit: timedelta) -> str:
+    """A limit as a spec would have it, like `2h` or `1m30s`."""
+    minutes, seconds = divmod(round(limit.total_seconds()), 60)
+    hours, minutes = divmod(minutes, 60)
+    parts = ((hours, "h"), (minutes, "m"), (seconds, "s"))
+    return "".join(f"{count}{unit}" for count, unit in parts if count)
+
+
+def _applies(quorum: Quorum) -> bool:
+    return quorum.deadline is not None and quorum.on_miss == "Retry"
+
+
+def _read_deadline(quorum: Quorum) -> timedelta:
+    assert quorum.deadline is not None, "only a deadline can be extended"
+    return min(parse_duration(quorum.deadline), LONGEST)
+
+
+def has_overrun(task: TaskStatus) -> bool:
+    """Whether a task was too slow, rather than held up by something like a lost node."""
+    return task.state == "Late" and task.failure == Failure.COUNTED
+
+
+def _may_be_cured(context: Context, task: TaskStatus) -> bool:
+    """An edit of the spec, or a restart of `fedtrain run`, is worth one more attempt."""
+    if context.spec_changed:
+        return True
+    if context.restarted_at is None or task.started_at is None:
+        return False
+    return task.started_at < truncate_time(context.restarted_at)

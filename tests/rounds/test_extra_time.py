@@ -1,0 +1,112 @@
+"""A slow participant that the quorum needs gets more time, instead of the same limit for ever."""
+
+import pytest
+
+from fedoperator.rounds.observed import AttemptKey, WorkloadState
+from fedoperator.rounds.participants import extra_time
+from fedoperator.rounds.status import outlook
+from fedtrain.contract import Role
+from tests.support.rounds.simulator import a_cluster, sealed
+from tests.support.rounds.timed_world import TimedWorld, a_readme_cluster, assert_complete
+
+QUORUM = {"minimum": 2, "deadline": "1h"}
+FIRST_ATTEMPT = AttemptKey(Role.TRAIN, 1, "north", 1)
+
+
+def start_north(cluster):
+    cluster.advance_time(minutes=5)  # the longest back-off
+    cluster.mark_ready(cluster.settle().task("north"))
+    return cluster.settle()
+
+
+def measure_hours(cluster):
+    """Let north's next attempt run until it is late, and return how long it was given."""
+    start = start_north(cluster).now
+    cluster.now = cluster.last_plan.wake_at
+    assert cluster.settle().participant("north").state == "Late"
+    return (cluster.now - start).total_seconds() / 3600
+
+
+def a_round_that_needs_north():
+    cluster = a_cluster(2, quorum=QUORUM).in_round(1)
+    cluster.succeed(cluster.task("south"))
+    return cluster
+
+
+@pytest.mark.thorough
+def test_the_readme_loses_one_attempt_in_ten_rounds_of_70_minutes():
+    world = TimedWorld(a_readme_cluster(), {"north": 70}).run()
+    assert_complete(world.cluster)
+    assert world.cluster.training.status.progress == "10/10"
+    assert world.stopped == [FIRST_ATTEMPT]
+    assert "raise spec.quorum.deadline" in world.messages["QuorumMissed"]
+    assert "quorum.minimum" not in world.messages["QuorumMissed"]
+    assert "may take 2h" in world.messages["DeadlineExtended"]
+
+
+def test_the_retries_stop_at_ten_deadlines_until_the_user_follows_the_advice():
+    cluster = a_round_that_needs_north()
+    assert [measure_hours(cluster) for _ in range(5)] == [1, 2, 4, 8, 10]
+    assert "(10h)" in cluster.participant("north").message
+    world = TimedWorld(cluster, {"north": 11 * 60}).run()
+    status = cluster.training.status
+    assert (status.phase, status.reason, cluster.active_tasks()) == ("Blocked", "TooSlow", [])
+    assert "raise spec.quorum.deadline above 10h" in status.message
+    cluster.edit_spec(quorum=QUORUM | {"deadline": "12h"})
+    assert_complete(world.run().cluster)
+    assert world.stopped == []
+
+
+@pytest.mark.parametrize("cure", ["resume", "rerun"])
+def test_a_run_gives_up_only_after_the_longest_attempt_and_a_cure_brings_one_more(cure):
+    cluster = a_round_that_needs_north()
+    for _ in range(5):
+        is_last = measure_hours(cluster) == 10
+        assert extra_time.will_extend(cluster.training.spec, cluster.round().status) != is_last
+        assert outlook.is_hopeless(cluster.training, cluster.round(), {Role.TRAIN}) == is_last
+    if cure == "resume":
+        cluster.edit_spec(suspend=True).settle().edit_spec(suspend=False)
+    else:
+        cluster.restarted_at = cluster.now
+    assert measure_hours(cluster.settle()) == 10
+    assert cluster.training.status.reason == "TooSlow"
+
+
+def test_a_met_quorum_does_not_wait_for_the_extra_time():
+    world = TimedWorld(a_cluster(3, rounds=1, quorum=QUORUM), {"north": 70, "south": 100}).run()
+    assert [world.cluster.participant(n).state for n in ("north", "south")] == ["Accepted", "Late"]
+
+
+def test_on_miss_fail_keeps_the_deadline_even_of_a_participant_that_had_more():
+    cluster = a_round_that_needs_north()
+    measure_hours(cluster)
+    start_north(cluster).edit_spec(quorum=QUORUM | {"onMiss": "Fail"}).advance_time(hours=1)
+    assert cluster.settle().training.status.phase == "Failed"
+
+
+def test_a_lost_node_earns_no_extra_time():
+    cluster = start_north(a_round_that_needs_north())
+    cluster._replace(FIRST_ATTEMPT, state=WorkloadState.PENDING)
+    cluster.fail_to_start(FIRST_ATTEMPT, "NodeLost")
+    cluster.advance_time(hours=1)
+    assert cluster.settle().participant("north").state == "Late"
+    assert measure_hours(cluster) == 1
+
+
+@pytest.mark.parametrize("writes", [1, 2, 3])
+def test_the_limit_survives_a_crash_and_a_quick_retry_but_not_a_quick_round(writes):
+    cluster = a_round_that_needs_north()
+    measure_hours(cluster)
+    start_north(cluster).succeed_all()
+    cluster.succeed(cluster.task("", Role.AGGREGATE))
+    cluster.reconcile(crash_after=writes)
+    assert cluster.settle().round(2).status.time_limits == {"north": 7200}
+    assert cluster.in_round(3).round().status.time_limits is None
+
+
+def test_all_attempts_of_a_sealed_round_sign_the_same_deadline():
+    cluster = a_cluster(**sealed(3, rounds=1, quorum=QUORUM | {"minimum": 3}))
+    assert TimedWorld(cluster, {"north": 70}).run().stopped == [FIRST_ATTEMPT]
+    assert_complete(cluster)
+    tasks = [one.task for key, one in cluster.workloads.items() if key.role is Role.TRAIN]
+    assert {task.deadline for task in tasks} == {3600}
