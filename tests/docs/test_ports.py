@@ -68,7 +68,7 @@ def test_the_first_script_trains_and_is_exported_without_a_warning(tmp_path):
     page = docs.DOCS / "how-to/script.md"
     docs.write_files(page, tmp_path)
     for command in docs.commands(page):
-        print(docs.run(command, tmp_path))
+        assert "SameUpdates" not in docs.run(command, tmp_path)
     check_logs(tmp_path / "out")
     assert load_file(tmp_path / "model" / MODEL_FILE).keys() == {"weight", "bias"}
 
