@@ -136,8 +136,9 @@ def _add_participant_volumes(
                 {"name": "exchange", "mountPath": contract.LEDGER_MOUNT, "subPath": whole}
             )
     # An older training may be able to read its files only because the kubelet changes their group.
-    pinned = workload.training.status.pod_defaults
-    protects_claims = pinned is not None and pinned.read_only_claims
+    status = workload.training.status
+    pinned = status.pod_defaults
+    protects_claims = status.started_at is None if pinned is None else pinned.read_only_claims
     for volume in trainer.to_dict().get("volumes", []):
         name = f"user-{volume['name']}"
         source = {
