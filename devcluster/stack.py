@@ -13,7 +13,7 @@ ROOT = pathlib.Path(__file__).parent.parent.absolute()
 CHART = ROOT / "charts" / "fedtrain"
 EXAMPLE = ROOT / "examples" / "01-digits"
 _E2E = ROOT / "tests" / "e2e"
-_WITH_TORCH = ("trainer", "recipes", "digits")
+_WITH_TORCH = ("trainer", "recipes", "digits", "on-trainer")
 _FEDTRAIN = "/apis/fedtrain.dev/v1alpha1"
 
 
@@ -75,6 +75,11 @@ def load_on_controller(context: pathlib.Path) -> str:
     """Build and push a folder's Dockerfile, with the controller's image as CONTROLLER."""
     image = _build("on-controller", context, f"CONTROLLER={_build_stage('controller')}")
     return images.load(image, by_digest=True)
+
+
+def load_on_trainer(context: pathlib.Path) -> str:
+    """Build and push a folder's Dockerfile, with the trainer image as TRAINER."""
+    return images.load(_build("on-trainer", context, f"TRAINER={_build_stage('trainer')}"))
 
 
 def load_tracker() -> str:
