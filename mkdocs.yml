@@ -96,7 +96,6 @@ nav:
   - Monitoring: how-to/monitoring.md
   - Queue, debug and back up: how-to/cluster.md
   - Upgrade: how-to/upgrade.md
-  - Upgrade from an older version: how-to/upgrade-older.md
 - Sites:
   - If you coordinate:
     - Train across sites: tutorial/sites.md
@@ -129,7 +128,17 @@ nav:
   - Scores and verdicts: reference/scores.md
   - Formulas: reference/formulas.md
   - The check of memorization: reference/memorization.md
-  - Changelog: CHANGELOG.md
+  - Releases:
+    - CHANGELOG.md
+    - releases/0.9.0.md
+    - releases/0.8.0.md
+    - releases/0.7.0.md
+    - releases/0.6.0.md
+    - releases/0.5.0.md
+    - releases/0.4.0.md
+    - releases/0.3.0.md
+    - releases/0.2.0.md
+    - releases/0.1.0.md
   - Other resources:
     - FederatedRound: reference/round.md
     - FederatedSite: reference/site.md

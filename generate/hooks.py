@@ -19,6 +19,12 @@ ELSEWHERE = (
     "charts/fedtrain/README.md",
     "devcluster/README.md",
 )
+NOT_SEARCHED = (
+    *("CHANGELOG.md", "SECURITY.md", "releases/"),
+    *("CONTRIBUTING.md", "decisions/", "devcluster/"),
+    *("reference/contract.md", "reference/protocol.md"),
+)
+"""History and the pages for contributors, which would bury the answers to a user's search."""
 FOLDERS = ("examples/*/README.md", "examples/*/*.png")
 LINK = re.compile(r"(?<!!)\[((?:`[^`]*`|[^\]`])*)\]\((?![a-z]+:|#)([^)\s#]+)(#[^)\s]*)?\)")
 FENCE = re.compile(r"^(```.*?^```$)", re.M | re.S)
@@ -59,6 +65,8 @@ def _pages(folder: str) -> list[str]:
 
 def on_page_markdown(markdown: str, page: Any, config: Any, files: Files) -> str:
     """Turn links between files of the repository into links between pages, except in code."""
+    if page.file.src_uri.startswith(NOT_SEARCHED):
+        page.meta["search"] = {"exclude": True}
     source = Path(page.file.abs_src_path).relative_to(ROOT)
     parts = FENCE.split(markdown)
     for index in range(0, len(parts), 2):

@@ -79,11 +79,11 @@ def test_the_readme_stays_short() -> None:
     assert len((ROOT / "README.md").read_text().split()) <= 1000
 
 
-def test_only_the_upgrade_guide_and_the_benchmarks_name_old_versions() -> None:
+def test_only_the_releases_and_the_benchmarks_name_old_versions() -> None:
     readmes = [ROOT / "README.md", *ROOT.glob("examples/*/README.md"), *ROOT.glob("charts/*/*.md")]
     for page in [*readmes, *DOCS.rglob("*.md")]:
         text = page.read_text()
-        is_exempt = page.name.startswith("upgrade") or page.parent.name == "benchmarks"
+        is_exempt = page.parent.name in ("releases", "benchmarks")
         if not is_exempt and "<!-- Generated " not in text:
             assert not re.search(r"(?<![\d.])0\.[1-4](\.0\b| agent)", text), page
 

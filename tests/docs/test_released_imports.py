@@ -12,7 +12,7 @@ IMPORT = r"from (fed(train|operator)[a-z0-9_.]*) import ([A-Za-z0-9_, ]*)"
 # The first release kept the programs that wrote its reference among the pages.
 SHOWN = ("README.md", "docs", "examples", ":!docs/generator")
 MOVED_BEFORE_0_1_0 = {"fedtrain.layout", "fedtrain.modelfiles", "fedtrain.tensorfile"}
-"""docs/how-to/upgrade-older.md says where they are."""
+"""docs/releases/0.2.0.md says where they are."""
 
 
 def is_importable(module: str, name: str) -> bool:

@@ -4,6 +4,7 @@ searching.
 
 import functools
 import http.server
+import json
 import os
 import re
 import threading
@@ -73,6 +74,13 @@ def test_the_site_is_built_strictly_and_shows_no_markup(site: Path) -> None:
         text = page.read_text()
         assert "```" not in text, f"a block of code of {page} is not one"
         assert "](" not in re.sub(r"<(code|pre|script).*?</\1>", "", text, flags=re.S), page
+
+
+def test_a_search_finds_guides_but_no_history_or_internals(site: Path) -> None:
+    index = json.loads((site / "search/search_index.json").read_text())
+    pages = {entry["location"].partition("#")[0] for entry in index["docs"]}
+    assert {"how-to/recipe/", "reference/training/"} <= pages
+    assert pages.isdisjoint(["releases/0.4.0/", "SECURITY/", "reference/contract/"])
 
 
 def test_nothing_of_the_site_is_loaded_from_elsewhere(site: Path) -> None:
