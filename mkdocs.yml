@@ -140,6 +140,7 @@ nav:
     - releases/0.2.0.md
     - releases/0.1.0.md
   - Other resources:
+    - A training's status: reference/status.md
     - FederatedRound: reference/round.md
     - FederatedSite: reference/site.md
     - FederatedConsent: reference/consent.md

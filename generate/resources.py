@@ -17,8 +17,9 @@ from fedoperator.api import (
     status,
     training,
 )
-from fedoperator.api.validation import cross_field, immutability
+from fedoperator.api.validation import immutability
 from fedtrain.contract import RECIPES
+from generate.combinations import describe_combinations
 from generate.repeats import link_repeats
 from generate.text import FRONT_MATTER, cell, code, flowing, plain, table
 
@@ -43,6 +44,13 @@ TRAINING = f"""{FRONT_MATTER}
 This page lists every field of a `FederatedTraining` (`fedtrain.dev/v1alpha1`, short name `fedt`).
 `kubectl explain fedt.spec` prints the same descriptions. Durations are written like `90s`, `30m` or
 `1h30m`, and quantities like `4`, `500m` or `2Gi`. The API server rejects unknown fields.
+[The status](status.md) has a page of its own.
+"""
+STATUS = f"""{FRONT_MATTER}
+# A training's status
+
+The operator writes these fields of a [`FederatedTraining`](training.md).
+`kubectl get fedt NAME -o yaml` prints them, and `fedtrain describe` summarizes them.
 """
 ROUND = f"""{FRONT_MATTER}
 # FederatedRound
@@ -79,6 +87,7 @@ maintain the list for you. With GitOps, you can
 def files() -> dict[str, str]:
     pages = {
         "training.md": _training_sections(),
+        "status.md": [STATUS, *sections(status.TrainingStatus, "status")],
         "round.md": _resource_sections(ROUND, round.RoundSpec, round_status.RoundStatus),
         "site.md": _resource_sections(SITE, site.SiteSpec, site.SiteStatus),
         "consent.md": _resource_sections(
@@ -90,14 +99,12 @@ def files() -> dict[str, str]:
 
 
 def _training_sections() -> list[str]:
-    rules = _list_rules((*cross_field.SPEC_RULES, *cross_field.ROOT_RULES))
     return [
         TRAINING,
         *sections(training.TrainingSpec, "spec"),
         f"## Recipes\n\n{_recipes()}",
-        f"## Rules between fields\n\n{rules}",
+        f"## Rules between fields\n\n{describe_combinations()}",
         f"## What may change\n\n{_transitions()}",
-        *sections(status.TrainingStatus, "status"),
     ]
 
 
@@ -211,11 +218,12 @@ def _description(schema: Schema, models: dict[str, Schema]) -> str:
 
 
 def _list_rules(rules: Iterable[base.Rule]) -> str:
-    """Each message once, after the fields that it applies to. Three dots stand for values."""
+    """Each message once, after the fields that it applies to. A message that quotes values makes
+    sense only with them, so it is left to `fedtrain validate`."""
     fields: dict[str, list[str]] = {}
     for rule in rules:
-        if not IN_TABLE_OF_RECIPES.search(rule.message):
-            names = fields.setdefault(rule.message.format(*("..." for _ in rule.values)), [])
+        if not rule.values and not IN_TABLE_OF_RECIPES.search(rule.message):
+            names = fields.setdefault(rule.message.format(), [])
             names += [code(rule.field)] if rule.field else []
     lines = (f"{', '.join(dict.fromkeys(names))} {text}" for text, names in fields.items())
     return "".join(f"- {plain(line.strip())}\n" for line in lines)

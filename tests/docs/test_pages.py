@@ -85,13 +85,15 @@ def test_only_the_releases_and_the_benchmarks_name_old_versions() -> None:
         text = page.read_text()
         is_exempt = page.parent.name in ("releases", "benchmarks")
         if not is_exempt and "<!-- Generated " not in text:
-            assert not re.search(r"(?<![\d.])0\.[1-4](\.0\b| agent)", text), page
+            prose = re.sub(r"\]\([^)]*\)", "]", text)  # a link may lead to a release's page
+            assert not re.search(r"(?<![\d.])0\.[1-4](\.0\b| agent)", prose), page
 
 
 def test_every_field_of_a_training_is_in_the_reference() -> None:
     crd = yaml.safe_load((ROOT / "manifests/crds/federatedtrainings.yaml").read_text())
     schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
     page = (DOCS / "reference" / "training.md").read_text()
+    page += (DOCS / "reference" / "status.md").read_text()
     names = set(_names(schema["properties"]["spec"])) | set(_names(schema["properties"]["status"]))
     assert len(names) > 150
     assert [name for name in names if f"| `{name}` |" not in page] == []
