@@ -8,7 +8,7 @@
 # The target recipes-cpu, near the end, is recipes without CUDA.
 #
 # For other GPUs or older drivers, trainer and recipes take the build arguments TORCH, TORCHVISION
-# and TORCH_INDEX, which docs/tutorial/install.md describes.
+# and TORCH_INDEX, which docs/reference/hardware.md describes.
 #
 # `make images` gives them the labels of a release.
 #
@@ -202,7 +202,7 @@ LABEL org.opencontainers.image.title="fedtrain/trainer" \
 FROM common AS recipes-cpu
 ARG TORCH_WHEEL
 COPY requirements/recipes.txt /opt/fedtrain/
-RUN : "${TORCH_WHEEL:?must be the link to a CPU wheel of torch, see docs/tutorial/install.md}" \
+RUN : "${TORCH_WHEEL:?must be the link to a CPU wheel of torch, see docs/reference/hardware.md}" \
  && sed -i -E '/^(cuda-|nvidia-|triton==)/,/[^\\]$/d' /opt/fedtrain/recipes.txt \
  && python3 -m venv /opt/fedtrain \
  && pip install --no-cache-dir --require-hashes --requirement /opt/fedtrain/recipes.txt \

@@ -46,7 +46,7 @@ run: ## Fine-tune a pretrained language model at three hospitals, on this machin
 	@.venv/bin/python $(LORA)/compare.py runs/lora
 	@echo
 	@echo "next:   . .venv/bin/activate && fedtrain predict runs/lora runs/diagnoses/test.csv"
-	@echo "docs:   docs/tutorial/finetune.md shows how to use your own model and data"
+	@echo "docs:   docs/tutorial/own-data.md shows how to use your own model and data"
 finetune: run
 
 .PHONY: digits

@@ -67,6 +67,7 @@ nav:
     - Install fedtrain: tutorial/install.md
     - Train on your laptop: tutorial/laptop.md
     - Fine-tune a language model: tutorial/finetune.md
+    - Use your own data: tutorial/own-data.md
     - Train on Kubernetes: tutorial/cluster.md
   - Understand it:
     - How a round works: explanation/round.md
@@ -125,6 +126,7 @@ nav:
   - Glossary: reference/glossary.md
   - Language models: reference/models.md
   - How recipes train: reference/recipes.md
+  - Hardware: reference/hardware.md
   - Scores and verdicts: reference/scores.md
   - Formulas: reference/formulas.md
   - The check of memorization: reference/memorization.md

@@ -189,7 +189,7 @@ random weights:
 
 Other causal language models usually work too, if Transformers loads them from safetensors files
 without their own code. A multimodal model gets images only with
-[`recipe.images`](../how-to/recipe.md#images), and keeps its vision tower unchanged.
+[`recipe.images`](../how-to/recipe.md#train-on-images), and keeps its vision tower unchanged.
 It is loaded as its declared class, so that a server finds the adapter's layers.
 To run a multimodal Llama 4 outside fedtrain, you need Transformers 5.24.1 or later.
 

@@ -98,7 +98,7 @@ BERT_LARGE = describe_model("bert", 30522, 1024, 4096, 24, 16, max_position_embe
 
 _TWO_RECORDS = {"maxLength": 2048, "microBatchSize": 2, "gradientCheckpointing": True}
 ROWS = {
-    # These two are the manifests of docs/how-to/large-models.md, with the longest records. Their
+    # These two are jobs from docs/how-to/large-models.md, with the longest records. Their
     # cards are those of `plan`, less a GiB for CUDA and another for NCCL.
     "qlora-8b": Row(
         title="The manifest for QLoRA of 8B, 16 GB card",

@@ -26,6 +26,7 @@ from fedtrain.identity.credentials import ParticipantIdentity
 from fedtrain.identity.keys import PublicKey, SecretKey
 from fedtrain.privacy.accounting import shares
 from fedtrain.recipes.splitting.language import LanguageCount
+from tests.support import docs
 from tests.support.init_command import _in_empty_folder, init, read_records, read_spec
 from tests.support.recipes.class_labels import class_label, write_labeled
 from tests.support.recipes.images import draw, save_vision_model
@@ -49,6 +50,15 @@ def write_table(rows, name="tickets.csv", header=HEADER, encoding="utf-8"):
     with open(name, "w", encoding=encoding, newline="") as file:
         csv.writer(file).writerows([header, *rows])
     return name
+
+
+def test_the_readme_continues_with_the_commands_that_its_init_suggests(init):
+    typed = docs.commands(docs.ROOT / "README.md")
+    split, train, predict = (command for command in typed if command.startswith("fedtrain "))
+    write_table(tickets())
+    printed = init(*shlex.split(split)[2:])
+    assert f"{train}\n" in printed
+    assert predict.replace("new.csv > predictions.csv", "NEW_FILE") in printed
 
 
 def test_each_branch_becomes_a_participant_whose_folder_run_finds(init, monkeypatch):

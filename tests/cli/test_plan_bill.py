@@ -45,8 +45,11 @@ def test_the_guide_shows_the_bill_of_the_readmes_manifest(tmp_path, capsys):
     assert main.main(["plan", str(tmp_path / "notes.yaml"), *options]) == 0
     output = capsys.readouterr().out
     assert "nvidia.com/gpu 8 at once" in output
-    guide = (docs.DOCS / "how-to/large-models.md").read_text()
-    assert output[output.index("bill   ") :] in guide
+    bill = output[output.index("bill   ") :]
+    assert bill in (docs.DOCS / "reference/hardware.md").read_text()
+    shown = docs.blocks(docs.DOCS / "how-to/large-models.md", "console")
+    (excerpt,) = (text for _, text in shown if "notes.yaml" in text)
+    assert set(excerpt.splitlines()[1:]) <= {"...", *bill.splitlines()}
 
 
 def test_epochs_and_evaluations_are_priced_by_their_records(plan):

@@ -168,7 +168,7 @@ def test_a_head_start_at_sites_names_the_flag_of_their_agents(plan):
 
 
 def test_the_diloco_manifest_of_the_guide_computes_95_percent_of_the_time(tmp_path, capsys):
-    docs.write_files(docs.DOCS / "how-to/large-models.md", tmp_path)
+    docs.write_files(docs.DOCS / "reference/hardware.md", tmp_path)
     (tmp_path / "config.json").write_text(json.dumps(LLAMA_8B))
     options = ["--model", str(tmp_path / "config.json"), *SPEEDS, "-o", "json"]
     assert main.main(["plan", str(tmp_path / "diloco-8b.yaml"), *options]) == 0

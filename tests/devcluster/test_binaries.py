@@ -129,12 +129,12 @@ def test_the_newest_version_can_be_selected_like_an_older_one() -> None:
     assert "{}.{}".format(*version) == binaries.NEWEST
 
 
-def test_the_tutorial_downloads_the_version_that_is_built() -> None:
+def test_the_readme_downloads_the_version_that_is_built() -> None:
     version = recipes.pinned_version(
         (MODULES / "kubernetes" / "go.mod").read_text(), "k8s.io/kubernetes"
     )
-    tutorial = MODULES.parent.parent / "docs" / "tutorial" / "cluster.md"
-    assert "/v{}.{}.{}/".format(*version) in tutorial.read_text()
+    readme = MODULES.parent / "README.md"
+    assert "/v{}.{}.{}/".format(*version) in readme.read_text()
 
 
 def test_a_plain_cluster_compiles_only_the_programs_that_it_starts() -> None:

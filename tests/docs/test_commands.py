@@ -27,7 +27,9 @@ ELSEWHERE = {
     "make demo": "tests/e2e/test_demo.py",
     "make run": "tests/recipes/test_example.py",
     "make digits": "test_the_readme_the_tutorial_and_make_digits_do_what_they_say",
-    ".ci/run": "it is what runs this",
+    "fedtrain init tickets.csv": "tests/cli/test_init.py",
+    "fedtrain run runs/tickets/": "the same checks its words; tests/recipes/test_smoke.py trains",
+    "fedtrain predict runs/tickets/": "the same",
     "make": "test_the_targets_of_make_exist; `.ci/run` calls `make test`",
     "curl -L https://dl.k8s.io/": "tests/devcluster/test_binaries.py, without the download",
     "export KUBEBUILDER_ASSETS=": "the same",
@@ -104,8 +106,8 @@ def test_the_tutorials_mistake_is_told_in_a_message(folder: Path) -> None:
 
 
 def test_the_readmes_commands_for_a_cluster_are_those_that_the_tutorials_test_runs() -> None:
-    shown = commands(README)[3:]
-    assert shown[0] == "kind create cluster"
+    typed = commands(README)
+    shown = typed[typed.index("kind create cluster") :]
     assert shown[4].endswith("examples/hello.yaml")
     assert commands(CLUSTER)[: len(shown)] == shown
 
@@ -153,7 +155,7 @@ def test_every_pip_requirement_exists_and_is_pinned() -> None:
 
 def test_the_targets_of_make_exist() -> None:
     makefile = (ROOT / "Makefile").read_text()
-    pages = (LAPTOP, CLUSTER, README, ROOT / "CONTRIBUTING.md")
+    pages = (LAPTOP, CLUSTER, README, ROOT / "CONTRIBUTING.md", ROOT / "devcluster/README.md")
     targets = {c.split()[1] for page in pages for c in commands(page) if c.startswith("make ")}
     assert "test" in targets
     for target in targets:
@@ -161,7 +163,7 @@ def test_the_targets_of_make_exist() -> None:
 
 
 def test_the_readme_begins_with_how_to_run_it_and_how_to_test_it() -> None:
-    assert commands(README)[:3] == ["make run", "make test", ".ci/run"]
+    assert commands(README)[:2] == ["make run", "make test"]
     assert "\nrun test\n" in (ROOT / ".ci/run").read_text()
 
 

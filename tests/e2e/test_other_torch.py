@@ -42,7 +42,7 @@ assert after["metrics"]["loss"] < before["metrics"]["loss"]
 @pytest.fixture
 def image() -> Iterator[str]:
     """The manual's image, but from pip's own index. Its gigabytes are removed afterwards."""
-    blocks = docs.blocks(stack.ROOT / "docs/tutorial/install.md", "sh")
+    blocks = docs.blocks(stack.ROOT / "docs/reference/hardware.md", "sh")
     (block,) = [text for _, text in blocks if "TORCH_INDEX=" in text]
     command = shlex.split(block.replace("\\\n", "").splitlines()[0])
     command += ["TORCH_INDEX=", "REGISTRY=localhost/fedtrain", "SUFFIX=other-torch"]

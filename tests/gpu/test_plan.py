@@ -39,9 +39,12 @@ def test_plan_knows_on_which_cards_activations_are_kept(card: int, tokens: int |
         assert row.estimate_peak() == pytest.approx(peak.allocated, rel=MARGIN)
 
 
-@pytest.mark.parametrize("name", ["qlora-8b", "lora-70b"])
-def test_the_benchmark_measures_the_manifests_of_the_guide(name: str) -> None:
-    guide = (ROOT / "docs/how-to/large-models.md").read_text()
+@pytest.mark.parametrize(
+    ("name", "page"),
+    [("qlora-8b", "how-to/large-models.md"), ("lora-70b", "reference/hardware.md")],
+)
+def test_the_benchmark_measures_the_manifests_of_the_guide(name: str, page: str) -> None:
+    guide = (ROOT / "docs" / page).read_text()
     (manifest,) = re.findall(rf'(?s)```yaml title="{name}.yaml"\n(.*?)```', guide)
     specs = TrainingSpec.model_validate(yaml.safe_load(manifest)["spec"]), ROWS[name].build_spec()
     documented, measured = (describe_setup(spec, spec.participants[0]) for spec in specs)
