@@ -18,7 +18,7 @@ LAPTOP, CLUSTER = DOCS / "tutorial" / "laptop.md", DOCS / "tutorial" / "cluster.
 INSTALL, README = DOCS / "tutorial" / "install.md", ROOT / "README.md"
 
 ELSEWHERE = {
-    "python3 -m venv .venv && . .venv/bin/activate": "the environment of the tests is one",
+    "python3 -m venv .venv": "the environment of the tests is one",
     ". .venv/bin/activate": "the same",
     "pip install": "test_every_pip_requirement_exists_and_is_pinned",
     "kubectl": "tests/e2e/test_tutorial.py",
