@@ -86,16 +86,19 @@ nav:
     - Migrate from Flower or FLARE: how-to/migrate.md
     - Write a strategy: how-to/extend.md
   - Use the result:
-    - Evaluate: how-to/evaluation.md
+    - Evaluate a model: how-to/evaluation.md
     - Track metrics or use a notebook: how-to/tracking.md
-    - Export and serve: how-to/hugging-face.md
+    - Export and serve a model: how-to/hugging-face.md
     - Before you release a model: how-to/release.md
     - Train again or personalize: how-to/train-again.md
 - Operate:
   - Helm chart: charts/fedtrain/README.md
-  - Storage: how-to/storage.md
-  - Monitoring: how-to/monitoring.md
-  - Queue, debug and back up: how-to/cluster.md
+  - Configure a cluster: how-to/cluster.md
+  - Configure storage: how-to/storage.md
+  - Get a base model: how-to/base-models.md
+  - Monitor trainings: how-to/monitoring.md
+  - Troubleshoot a training: how-to/troubleshoot.md
+  - Back up and restore: how-to/restore.md
   - Upgrade: how-to/upgrade.md
 - Sites:
   - If you coordinate:
@@ -127,7 +130,10 @@ nav:
   - Language models: reference/models.md
   - How recipes train: reference/recipes.md
   - Hardware: reference/hardware.md
+  - Volumes: reference/volumes.md
   - Scores and verdicts: reference/scores.md
+  - Exports and predictions: reference/exports.md
+  - Metrics in MLflow and TensorBoard: reference/tracked-metrics.md
   - Formulas: reference/formulas.md
   - The check of memorization: reference/memorization.md
   - Releases:

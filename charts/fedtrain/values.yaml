@@ -143,7 +143,7 @@ networkPolicy:
   # that denies traffic by default. Off by default, because the API server's address varies between
   # clusters.
   enabled: false
-  # Also restrict an agent or tracker that was installed before 0.8.0. Otherwise, an upgrade gives it
+  # Also restrict an agent or tracker that an older chart left open. Otherwise, an upgrade gives it
   # egress rules only if a NetworkPolicy already denies egress in the whole namespace.
   restrictExisting: false
   # Where the chart's pods may reach the API server.

@@ -1,5 +1,5 @@
 """Maps a training to a tracker's run, and each round to a step with values such as global/accuracy.
-The names are listed in docs/how-to/tracking.md."""
+The names are listed in docs/reference/tracked-metrics.md."""
 
 import json
 import re
