@@ -48,7 +48,7 @@ def test_every_value_has_a_message_in_the_schema_and_a_line_in_the_readme():
             assert len(rules["description"].split()) >= 2, path
             assert rules["description"].endswith("."), path
         assert f"| `{'.'.join(path)}` | `" in page, path
-        (written,) = re.findall(rf"\| `{re.escape('.'.join(path))}` \| `(.*?)` \|", page)
+        (written,) = re.findall(rf"^\| `{re.escape('.'.join(path))}` \| `(.*?)` \|", page, re.M)
         assert yaml.safe_load(written) == default
 
 
