@@ -91,7 +91,7 @@ def follow_guide(tmp_path, monkeypatch):
     for part in (a_model(), a_tokenizer()):
         part.save_pretrained(tmp_path / "base")
     train_each_round, trainers = hf.train_each_round, []
-    monkeypatch.setattr(hf, "train_each_round", lambda t: train_each_round(t) or trainers.append(t))
+    monkeypatch.setattr(hf, "train_each_round", lambda t: trainers.append(t) or train_each_round(t))
 
     def follow(name, records):
         script = f"{scripts['beginning']}\n{scripts[name]}"
