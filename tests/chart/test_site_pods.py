@@ -27,7 +27,7 @@ from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.consent.coverage import parse_consent
-from fedtrain.contract import Message, Role
+from fedtrain.contract import Message, Role, output_folder
 from fedtrain.privacy import ledger
 from tests.support.chart.installed_site import NAME, Hospital, try_job, wait_for
 from tests.support.controller import job_statuses
@@ -386,6 +386,7 @@ def test_a_site_avoids_a_failed_node_without_revealing_it_or_a_private_failure(
     hospital, cache, tmp_path, shared_claims, role, resident
 ):
     task = {"role": role, "round": 5, "budget": {"epsilon": 8, "delta": 1e-5, "rounds": 5}}
+    task["output"] = output_folder(role, "hospital-a", 5, 1)
     offer = replace(an_offer(task), resident=resident)
     consent = parse_consent(NAME, cache.consents[NAME])[0]
     folder = RunDir(tmp_path)
