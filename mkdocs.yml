@@ -79,12 +79,12 @@ nav:
     - Train large models on GPUs: how-to/large-models.md
     - Classify text or find entities: how-to/classify.md
   - With your own code:
-    - Write a script: how-to/script.md
-    - Port DDP, Accelerate or Lightning: how-to/ports.md
-    - Use Transformers or TRL: how-to/trainer.md
+    - Write a training script: how-to/script.md
+    - Port a DDP, Accelerate or Lightning script: how-to/ports.md
+    - Use the Transformers Trainer or TRL: how-to/trainer.md
     - Train LoRA adapters: how-to/adapters.md
     - Migrate from Flower or FLARE: how-to/migrate.md
-    - Write a strategy: how-to/extend.md
+    - Extend fedtrain: how-to/extend.md
   - Use the result:
     - Evaluate a model: how-to/evaluation.md
     - Track metrics or use a notebook: how-to/tracking.md
@@ -112,8 +112,8 @@ nav:
 - Privacy:
   - Protect the data:
     - Train with differential privacy: how-to/differential-privacy.md
-    - Use secure aggregation: explanation/sealed.md
-    - Set a privacy limit: how-to/site-privacy.md
+    - Secure aggregation: explanation/sealed.md
+    - Protect people's data at a site: how-to/site-privacy.md
   - Assess the risk:
     - What epsilon guarantees: explanation/privacy.md
     - Threat model: explanation/threats.md
@@ -127,6 +127,9 @@ nav:
   - Failures and reasons: reference/failures.md
   - Rules at a site: reference/site-rules.md
   - Glossary: reference/glossary.md
+  - The agent at a site: reference/site-agent.md
+  - Rules for coordinating sites: reference/coordination.md
+  - Private training loops: reference/private-loops.md
   - Language models: reference/models.md
   - How recipes train: reference/recipes.md
   - Hardware: reference/hardware.md
@@ -159,8 +162,8 @@ nav:
     - benchmarks/rounds.md
     - benchmarks/privacy.md
   - For contributors:
-    - Build and test: CONTRIBUTING.md
-    - Report a vulnerability: SECURITY.md
+    - Contributing: CONTRIBUTING.md
+    - Security policy: SECURITY.md
     - Design decisions: decisions/
     - Gateway protocol: reference/protocol.md
     - Task contract: reference/contract.md

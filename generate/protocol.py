@@ -18,7 +18,7 @@ INTRODUCTION = f"""{FRONT_MATTER}
 # Gateway protocol
 
 A site's agent talks to the gateway over HTTP, and starts every request itself. You need this page
-to [configure a proxy](../how-to/site-operations.md#gateway-routes) or to debug a connection. Both
+to [configure a proxy](site-agent.md#gateway-routes) or to debug a connection. Both
 ends ignore keys that they don't know, so you can upgrade them separately. The source, with the
 limits of each field, is in `operator/fedoperator/protocol/`.
 

@@ -74,8 +74,8 @@ def test_the_budget_hides_images_and_patients_that_are_found_without_it(attacks,
     assert auc < 0.9  # with 25 attacks, the AUC exceeds 0.9 by chance in one of 200,000 runs
 
 
-def test_the_script_of_the_how_to_trains_within_a_budget(tmp_path, monkeypatch):
-    page = DOCS / "how-to" / "differential-privacy.md"
+def test_the_script_of_the_manual_trains_within_a_budget(tmp_path, monkeypatch):
+    page = DOCS / "reference" / "private-loops.md"
     whole = (text for _, text in blocks(page, "python") if "rounds(" in text)
     (script,) = (text for text in whole if "rnd.train_privately" in text)
     federation = Federation(Exchange(tmp_path), tmp_path, monkeypatch)

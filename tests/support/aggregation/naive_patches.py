@@ -36,7 +36,7 @@ def predict_round(
 
 
 def apply_patches(old: Path, folders: Sequence[Path]) -> Arrays:
-    """Apply patches as docs/how-to/slow-networks.md describes, without fedtrain's decoders."""
+    """Apply patches as docs/reference/strategies.md describes, without fedtrain's decoders."""
     model, parameters = read_model(old), _list_parameters(old)
     for folder in folders:
         descriptor = json.loads((folder / "patch.json").read_text())
