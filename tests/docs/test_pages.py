@@ -9,7 +9,7 @@ import yaml
 from pydantic.alias_generators import to_camel
 
 from benchmarks.page import RESULTS
-from fedtrain.contract import STRATEGIES
+from fedtrain.contract import STRATEGIES, VERSION
 from generate import hooks
 from tests.support.docs import DOCS, ROOT
 
@@ -75,8 +75,33 @@ def test_a_reader_has_the_same_path_on_the_first_page_and_in_the_navigation(tab:
     assert re.findall(r"\S+\.md$", navigation, re.M)[: len(path)] == path
 
 
+def test_a_page_is_listed_under_its_heading() -> None:
+    navigation = re.findall(r"- (.+): (\S+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.M)
+    steps = re.findall(r"^1\. .*?\n\n", (DOCS / "index.md").read_text(), re.M | re.S)
+    links = re.findall(r"\[(.+?)\]\((.+?)\)", "".join(steps))
+    assert len(navigation) > len(links) > 30
+    for name, path in navigation + links:
+        page = DOCS / path if (DOCS / path).exists() else ROOT / path
+        assert re.findall(r"^# (.*)$", without_code(page), re.M) == [name], path
+
+
 def test_the_readme_stays_short() -> None:
     assert len((ROOT / "README.md").read_text().split()) <= 1000
+
+
+def find_old_versions(text: str, current: str = VERSION) -> list[str]:
+    """Mentions such as "0.4.0" or "a 0.4 agent" of the versions before `current`."""
+    newest = [int(number) for number in current.split(".")]
+    found = []
+    for match in re.finditer(r"(?<![\d.])(\d+)\.(\d+)(?:\.(\d+)(?!\.?\d)| agent)", text):
+        if [int(number) for number in match.groups(default="0")] < newest:
+            found.append(match[0])
+    return found
+
+
+def test_old_versions_differ_from_the_current_one_and_from_other_numbers() -> None:
+    text = "a 0.4 agent, 0.9.1, 0.10.0, torch 2.6.0, a loss of 0.5, 0.0.0.0, and 0.8.0."
+    assert find_old_versions(text, "0.10.0") == ["0.4 agent", "0.9.1", "0.8.0"]
 
 
 def test_only_the_releases_and_the_benchmarks_name_old_versions() -> None:
@@ -86,7 +111,7 @@ def test_only_the_releases_and_the_benchmarks_name_old_versions() -> None:
         is_exempt = page.parent.name in ("releases", "benchmarks")
         if not is_exempt and "<!-- Generated " not in text:
             prose = re.sub(r"\]\([^)]*\)", "]", text)  # a link may lead to a release's page
-            assert not re.search(r"(?<![\d.])0\.[1-4](\.0\b| agent)", prose), page
+            assert find_old_versions(prose) == [], page
 
 
 def test_every_field_of_a_training_is_in_the_reference() -> None:
