@@ -41,10 +41,12 @@ def draw_world(seed: int) -> TimedWorld:
     )
     minutes = rng.choices(list(LOST_ATTEMPTS), weights=[4, 4, 4, 2, 1, 1], k=len(names))
     is_broken = rng.random() < 0.3
+    # A retry can move only to a free node, and without resident pods an evaluation needs its own.
+    nodes = 2 * len(names) + 1 if is_broken else rng.randint(1, len(names))
     return TimedWorld(
         cluster,
         dict(zip(names, minutes, strict=True)),
-        nodes=len(names) + 1 if is_broken else rng.randint(1, len(names)),
+        nodes=nodes,
         shortage=rng.choice(["Unschedulable", "FailedCreate"]),
         is_broken=is_broken,
         lingers=rng.random() < 0.3,

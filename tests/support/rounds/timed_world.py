@@ -94,11 +94,25 @@ class TimedWorld:
         cluster = self.cluster
         self._end_tasks()
         self._stop_idle_pods()
-        cluster.settle()
+        self._settle()
         self._start_tasks()
         self._schedule()
-        status = cluster.settle().training.status
+        self._settle()
+        status = cluster.training.status
         self.messages.setdefault(status.reason, status.message)
+
+    def _settle(self) -> None:
+        """Reconcile. If that replaces an old hub, the pods repeat their reports to the new one."""
+        cluster = self.cluster
+        if not isinstance(cluster, ResidentCluster):
+            cluster.settle()
+            return
+        reports = {key: one for key, one in cluster.reports.items() if key.participant}
+        if cluster.settle().hub is None and reports:
+            for key in cluster.active_tasks(Role.PREPARE):
+                cluster.succeed(key)
+            cluster.reports |= reports
+            cluster.settle()
 
     def _end_tasks(self) -> None:
         cluster = self.cluster
