@@ -67,9 +67,10 @@ class Observer:
             self._drawing = None
         if self._optimizer is None:
             self._optimizer = weakref.ref(optimizer)
+        group = optimizer.param_groups[0]
         if self._optimizer() is not optimizer:
             return
-        self._group = optimizer.param_groups[0]
+        self._group = group
         rate = self._group.get("lr")
         if isinstance(rate, int | float):  # a tensor may be on the GPU
             self._rates = self._rates or Rates(rate, rate)
