@@ -59,6 +59,11 @@ def test_plain_text_has_no_answer_to_give_away(init):
     assert len(read_records()) == 30
 
 
+def test_a_column_is_not_part_of_another_because_its_name_has_a_dot(init):
+    init(write_table("q\tq.1\n"), "--template=prompt={q}?", "--completion=q.1")
+    assert len(read_records()) == 30
+
+
 def test_a_completion_may_repeat_a_part_of_the_prompt(init):
     init(write_table("q\ta\n"), "--template=prompt={q}?", "--template=completion={q}: {a}")
     assert len(read_records()) == 30
