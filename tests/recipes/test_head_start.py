@@ -173,6 +173,21 @@ def test_neither_the_steps_nor_the_records_outlive_a_changed_file(site, erased, 
     assert len(site.steps) == (8 if erased else 12)
 
 
+def test_a_resident_process_trains_on_appended_lines_like_a_new_one(site, capfd):
+    first, second = two_rounds(site)
+    file, submit = site.data / "train.jsonl", Round.submit
+
+    def submit_and_append(rnd, **given):
+        submit(rnd, **given)
+        if rnd.number == 1:
+            file.write_text(f"{file.read_text()}\n" * 2)
+
+    site.patch.setattr(Round, "submit", submit_and_append)
+    site.run(first, second)
+    assert "read 14 records" in capfd.readouterr().err
+    assert np.array_equal(site.update(second), repeat(site, second))
+
+
 def test_a_checkpoint_of_the_next_round_contains_the_head_start(site):
     first, second = two_rounds(site, state="Keep")
     resume, step = Round.resume, Round.step

@@ -64,7 +64,8 @@ class Group:
         """Workers open a file at different times, and must not mix pieces of two versions."""
         for path, stamp in self.stamps.items():
             if not path.exists() or _read_stamp(path) != stamp:
-                raise TryAgain("DataChanged", "a data file has changed while it was being read")
+                problem = "a data file has changed while it was being read"
+                raise TryAgain("DataChanged", f"{problem}; if that recurs, train on a snapshot")
 
     @contextlib.contextmanager
     def expect_unchanged(self) -> Iterator[None]:

@@ -30,6 +30,9 @@ class OwnRecords:
 
     Args:
         temporary: The folder for the tokens if there is no scratch volume.
+
+    Attributes:
+        has_new_lines: Whether `find_change` has seen lines that were appended after the reading.
     """
 
     def __init__(self, recipe: Recipe[Any], temporary: Path) -> None:
@@ -38,6 +41,7 @@ class OwnRecords:
         self._prepared: dict[Split, Records] = {}
         self._selected: dict[Split, Records] = {}
         self._warnings: set[str] = set()
+        self.has_new_lines = False
 
     def read_training(self) -> Split:
         training, _ = self._read_once(training=True)
@@ -79,8 +83,15 @@ class OwnRecords:
             return "the data files can no longer be read"
         return "the data files have changed" if has_changed else None
 
+    def forget(self) -> None:
+        """Read the files again on next use. Until then, `find_change` notices nothing."""
+        self._splits.clear()
+        self._prepared.clear()
+        self._selected.clear()
+        self.has_new_lines = False
+
     def _has_changed(self, split: Split) -> bool:
-        """Appended lines do not count. Like new files, they are left to the next process."""
+        """Appended lines do not count, because they take nothing back."""
         hashed = split.hashed
         if (names := hashed.list_changed()) is None:
             return True
@@ -90,7 +101,7 @@ class OwnRecords:
             if name not in sizes or not has_only_new_lines(path, sizes[name], hashed.digests[name]):
                 return True
         if names:
-            self.warn("the data files have new lines, which only a new process will read")
+            self.has_new_lines = True
         return False
 
     def list_files(self) -> TrainedFiles:

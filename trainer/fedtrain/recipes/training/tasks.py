@@ -30,6 +30,7 @@ class Tasks(ABC):
 
     def __init__(self, runner: ModelRunner, records: OwnRecords) -> None:
         self._runner, self._recipe, self._records = runner, runner.recipe, records
+        self._has_sample = False  # of the records, for the check of memorization
 
     def train(self, rnd: Round) -> None:
         recipe, context = self._recipe, self._recipe.context
@@ -37,6 +38,7 @@ class Tasks(ABC):
             message = "the command allows only an evaluation; to train, set recipe.data.files"
             raise ContractError("BadRecipe", f"{message}, and spec.rounds to 1 or more")
         self._check_files(with_tests=False)
+        self._take_new_lines()
         split = self._begin_round(rnd)
         self._check_same_files(split)
         # A resident pod outlives a change of spec.rounds, so each round brings its own values.
@@ -56,6 +58,8 @@ class Tasks(ABC):
 
     def evaluate(self, _: Any) -> dict[str, Any]:
         self._check_files(with_tests=True)
+        if self._records.has_new_lines:
+            self._records.warn("an evaluation leaves out the lines appended since the last reading")
         tests = self._records.read_tests()
         if tests is None:
             message = "an evaluation needs records; set recipe.data.testFiles or holdOut"
@@ -75,6 +79,20 @@ class Tasks(ABC):
         own = self._records.find_change(with_tests=with_tests) if get_rank() == 0 else None
         if change := self._runner.ranks.gather(own)[0]:
             raise TryAgain("StateUnreadable", f"{change}, so a new process must read them")
+
+    def _take_new_lines(self) -> None:
+        """Let a round train on appended lines, as it would in a new process.
+
+        The check of memorization could not score a new sample, because the base model is gone, and
+        the rounds of a baseline belong to one version of the data.
+        """
+        if not self._runner.ranks.gather(self._records.has_new_lines)[0]:
+            return
+        task = self._recipe.context.task
+        if self._has_sample or (task is not None and task.role is Role.ALONE):
+            self._records.warn("the data files have new lines, which only a new process will read")
+        else:
+            self._records.forget()
 
     def _check_same_files(self, split: Split) -> None:
         """A file may grow between the readings of two ranks, and only rank 0 notes what it read."""
@@ -103,6 +121,7 @@ class OrdinaryTasks(Tasks):
         self.loop = OrdinaryLoop(runner, head_start=head_start, warn=records.warn)
         create_check = type(runner.recipe).create_check
         self._check = create_check(runner, records) if create_check else None
+        self._has_sample = self._check is not None
 
     def _train_round(self, rnd: Round, split: Split, settings: Settings) -> None:
         trained = self.loop.train_round(rnd, self._records.prepare(split), settings)
