@@ -1,6 +1,7 @@
 """A habit that goes wrong in rounds is named, the advised line cures it, and nothing changes."""
 
 import json
+import pickle
 import subprocess
 from functools import partial
 from itertools import count, islice
@@ -11,6 +12,7 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, DistributedSampler, WeightedRandomSampler, random_split
 
 from fedtrain import compat, rounds
+from fedtrain.contract import MESSAGE_LIMIT, Message
 from fedtrain.participant import recipe_reading
 from fedtrain.participant.script_checks import agreement, observer
 from fedtrain.supervisor import task_warnings
@@ -286,6 +288,27 @@ def test_a_broken_check_does_not_fail_the_round(damage, tmp_path, monkeypatch):
     played = play(partial(careless, spoil), tmp_path, tasks=[{}, {}])
     assert played.reported == [None, None]
     assert ("was skipped" in played.log) == (damage not in ("{", "[]"))
+
+
+def test_a_script_can_still_pickle_its_loader_and_its_place_in_a_sampler(tmp_path):
+    def script():
+        sampler = DistributedSampler(RECORDS, num_replicas=2, rank=0)
+        for rnd in rounds(build()[0]):
+            indices = iter(sampler)
+            first = next(indices)
+            saved = pickle.dumps((DataLoader(RECORDS, sampler=sampler), indices))
+            loader, rest = pickle.loads(saved)
+            assert [first, *rest] == [first, *indices] == list(loader.sampler)
+            rnd.submit(samples=200)
+
+    assert len(play(script, tmp_path, tasks=[{}]).receipts) == 1
+
+
+def test_a_warning_does_not_push_the_result_out_of_a_full_message():
+    room = MESSAGE_LIMIT - len(Message(result={"metrics": {"": 1}}).encode())
+    result = {"metrics": {"x" * room: 1}}
+    sent = Message(result={**result, "warning": "ScoresDiffer"}).encode()
+    assert json.loads(sent)["result"] == result
 
 
 def test_a_function_that_torch_no_longer_has_is_not_observed(capsys):

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from fedtrain.contract.counts import find_counts_file
+from fedtrain.contract.result_warnings import WARNING_KEY
 from fedtrain.contract.roles import Product, Role
 from fedtrain.contract.tasks import omit_new_fields
 
@@ -192,8 +193,9 @@ class Message:
 
     def encode(self) -> bytes:
         """Encode the message in at most MESSAGE_LIMIT bytes: cut `message` first, `result` last."""
+        essential = {k: v for k, v in self.result.items() if k not in ("details", WARNING_KEY)}
         for text in (self.message[:2000], self.message[:200]):
-            for result in (self.result, {k: v for k, v in self.result.items() if k != "details"}):
+            for result in (self.result, essential):
                 document = {"reason": self.reason[:80], "message": text, "result": dict(result)}
                 data = json.dumps(document, separators=(",", ":"), sort_keys=True).encode()
                 if len(data) <= MESSAGE_LIMIT:

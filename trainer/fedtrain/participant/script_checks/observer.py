@@ -98,15 +98,33 @@ class Observer:
         if not size or len(self._passes) == _MOST_PASSES:
             return indices
         self._passes.append(Pass(size))
-        return self._follow(indices, self._passes[-1])
+        return _ObservedIndices(indices, self, self._passes[-1])
 
-    def _follow(self, indices: Iterator[int], current: Pass) -> Iterator[int]:
-        for index in indices:
-            if current.drawn < HEAD:
-                current.head.append(index)
-            current.drawn += 1
-            self._drawing = current
-            yield index
+    def note_draw(self, index: int, current: Pass) -> None:
+        if current.drawn < HEAD:
+            current.head.append(index)
+        current.drawn += 1
+        self._drawing = current
+
+
+class _ObservedIndices(Iterator[int]):
+    """A sampler's iterator. A generator would fail a script that copies or pickles it."""
+
+    def __init__(self, indices: Iterator[int], observer: Observer, current: Pass) -> None:
+        self._indices = indices
+        self._observer = observer
+        self._pass = current
+
+    def __next__(self) -> int:
+        index = next(self._indices)
+        self._observer.note_draw(index, self._pass)
+        return index
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._indices, name)
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        return self._indices.__reduce__()
 
 
 def _count_shuffled(sampler: Any) -> int:
