@@ -13,8 +13,10 @@ from benchmarks.harness.relay import Recorder
 from fedoperator.api.consent import ConsentSpec, MetricsFilter
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, over, reason
 from tests.support.sites.http_proxy import http_proxy, refuse_like_a_firewall
+from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
 
@@ -23,6 +25,21 @@ PUBLISHED = """
     (update,) = Path(os.environ["FEDTRAIN_ROOT"]).glob(f"updates/north/{rnd.number}/*/update.*")
 """
 """Lines for the end of SCRIPT, which find the update that it has just published."""
+
+UNSEEDED_SPLIT = """
+import torch
+from fedtrain import rounds
+
+
+def split(model):
+    torch.utils.data.random_split(range(100), [80, 20])
+    return {"loss": 0.5}
+
+
+model = torch.nn.ParameterDict({"w": torch.zeros(1000)})
+for rnd in rounds(model, evaluate=split):
+    rnd.submit(samples=10, metrics=split(model))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -87,6 +104,25 @@ def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
         obstacle.rmdir()
         assert over(agent, offer).state == "Succeeded"
     assert read_sent(agent)["updates"] == 1
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("resident", [True, pytest.param(False, marks=for_release)])
+def test_only_the_owner_sees_a_warning_about_the_script(agent: Agent, resident: bool) -> None:
+    (agent.home / "scripts/train.py").write_text(UNSEEDED_SPLIT)
+    gateway = agent.coordinator
+    model = gateway.model()
+    with Recorder(port_of(agent)) as wire:
+        agent.url = f"http://127.0.0.1:{wire.port}"
+        agent.start("--yes", "--resident=10m")
+        for number, role in enumerate((Role.TRAIN, Role.TRAIN, Role.EVALUATE), 1):
+            offer = gateway.offer("north", model, number=number, role=role, resident=resident)
+            assert over(agent, offer).state == "Succeeded"
+    logs = list(agent.out.glob("logs/*.log"))
+    until(lambda: sum(log.read_text().count("warning: SplitChanges") for log in logs) == 2)
+    assert b'"loss"' in wire.recorded
+    assert b"SplitChanges" not in wire.recorded
+    assert b"warning" not in wire.recorded
 
 
 @pytest.mark.promise
