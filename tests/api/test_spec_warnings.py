@@ -25,7 +25,8 @@ def test_it_names_those_whose_fine_tuned_model_would_end_with_its_pod():
     ("templates", "columns", "warns"),
     [
         ({"text": "{note} {Triage level}"}, {"label": "triage_level"}, True),
-        ({"text": "{note} {visit}"}, {"label": "visit.triage"}, True),
+        ({"text": "{note} {visit.triage}"}, {"label": "visit.triage"}, True),
+        ({"prompt": "{q}"}, {"completion": "q.1"}, False),
         ({"text": "{visit.note}"}, {"label": "visit.triage"}, False),
         ({"text": "{note} {label}"}, {}, False),  # a plain text has no answer
         ({"prompt": "{note} {completion}"}, {}, True),
@@ -114,7 +115,7 @@ def check_loss(lost, own, **spec):
         ({"env": an_env("PART", "EPOCHS", "MORE")}, None),
         ({"env": [], "volumes": []}, None),
         ({"resources": {"limits": {"memory": "64Gi"}}}, "nvidia.com/gpu"),
-        ({"resources": {"requests": {"cpu": 8}}}, "nvidia.com/gpu"),
+        ({"resources": {"requests": {"cpu": 8}}}, "nvidia.com/gpu, memory"),
         ({"resources": {"limits": {"nvidia.com/gpu": 1}}}, None),
         ({"resources": {"limits": {"nvidia.com/gpu": 0}}}, None),
         ({"resources": {"limits": {"amd.com/gpu": 4}}}, None),
@@ -125,6 +126,12 @@ def check_loss(lost, own, **spec):
 )
 def test_an_own_trainer_says_what_it_drops(own, lost):
     check_loss(lost, {"trainer": own}, trainer=COMMON)
+
+
+def test_the_requests_are_named_with_the_lost_gpus():
+    resources = {"requests": {"cpu": 8, "memory": "24Gi"}, "limits": {"nvidia.com/gpu": 4}}
+    own = {"trainer": {"resources": {"requests": {"memory": "48Gi"}}}}
+    check_loss("nvidia.com/gpu, cpu", own, trainer=COMMON | {"resources": resources})
 
 
 def test_a_site_is_not_told_to_repeat_a_secret_which_it_cannot_have():

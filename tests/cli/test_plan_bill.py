@@ -266,3 +266,10 @@ def test_one_speed_for_unequal_numbers_of_gpus_is_questioned(plan):
     told = read(plan, *WORK, "--records=south=13k", participants=give_gpus(north=4, south=1))
     assert "the speed of south" in str(told["remarks"])
     assert "the speed of" not in str(read(plan, *UNEQUAL)["remarks"])
+
+
+def test_it_warns_that_an_override_has_dropped_gpus_from_the_bill(plan, capsys):
+    north = a_participant("north", trainer={"resources": {"requests": {"memory": "48Gi"}}})
+    read(plan, participants=[north, a_participant("south")])
+    assert main.main(["plan", str(plan.file)]) == 0
+    assert "drops nvidia.com/gpu" in capsys.readouterr().err

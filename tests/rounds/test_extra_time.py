@@ -2,6 +2,7 @@
 
 import pytest
 
+from fedoperator.cli import hints
 from fedoperator.rounds.observed import AttemptKey, WorkloadState
 from fedoperator.rounds.participants import extra_time
 from fedoperator.rounds.status import outlook
@@ -110,3 +111,25 @@ def test_all_attempts_of_a_sealed_round_sign_the_same_deadline():
     assert_complete(cluster)
     tasks = [one.task for key, one in cluster.workloads.items() if key.role is Role.TRAIN]
     assert {task.deadline for task in tasks} == {3600}
+
+
+@pytest.mark.parametrize("on_miss", ["Retry", "Fail"])
+def test_the_first_miss_announces_the_extra_time(on_miss):
+    cluster = a_cluster(2, quorum=QUORUM | {"onMiss": on_miss}).in_round(1)
+    cluster.succeed(cluster.task("south"))
+    measure_hours(cluster)
+    assert ("twice the time" in cluster.training.status.message) == (on_miss == "Retry")
+
+
+def test_mere_lateness_leaves_no_log_of_a_failure():
+    def suggest_logs():
+        return hints.format_failure_logs(cluster.training, [cluster.round()], "digits", "")
+
+    cluster = a_round_that_needs_north()
+    measure_hours(cluster)
+    assert not suggest_logs()
+    start_north(cluster)
+    assert not suggest_logs()
+    cluster.fail(cluster.task("north"))
+    cluster.settle()
+    assert suggest_logs()

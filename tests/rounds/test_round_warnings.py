@@ -119,6 +119,7 @@ def test_a_script_s_habit_causes_an_event_when_it_begins_and_stays_in_the_descri
     assert sorted(warnings_of(cluster)) == ["RanksDiffer", "SameBatches", "ScoresDiffer"]
     text = "".join(describe.summarize(cluster.training, [*cluster.rounds.values()], "", "", False))
     assert [f"round {n}, at south:" in text for n in (1, 2, 3, 4)] == [False, True, True, True]
+    assert "log may have more" in " ".join(text.split())
 
 
 def test_the_status_names_a_participant_without_any_image():

@@ -12,7 +12,7 @@ REASON = "OverrideDrops"
 
 _REMEDIES = {
     "trainer.env": "repeat the common variables there",
-    "trainer.resources": "repeat that limit there, or set it to 0 to train on the CPU",
+    "trainer.resources": "repeat the common resources there, or set the GPU limit to 0 for the CPU",
     "trainer.volumes": "repeat the common volumes there",
     "recipe.columns": "name every role there, or give the participant its own recipe.templates",
 }
@@ -37,7 +37,9 @@ def _find_losses(spec: TrainingSpec, party: Participant) -> dict[str, list[str]]
     if party.trainer is not None:
         common = spec.trainer
         own = merge_trainers(common, party.trainer)
-        losses["trainer.resources"] = _list_lost_accelerators(common, own)
+        if devices := _list_lost_accelerators(common, own):
+            others = _name_resources(common) - _name_resources(own) - set(devices)
+            losses["trainer.resources"] = devices + sorted(others)
         # An empty list has no other purpose than to drop the common one.
         if own.env:
             losses["trainer.env"] = _list_lost_variables(common, own, at_site=bool(party.site))
@@ -58,6 +60,12 @@ def _list_lost_accelerators(common: TrainerFields, own: TrainerFields) -> list[s
         for name, amount in common.limits.items()
         if name not in own.limits and accelerators.count_accelerators({name: amount})
     ]
+
+
+def _name_resources(trainer: TrainerFields) -> set[str]:
+    """A limit without a request is also the request, so either keeps a resource."""
+    requests = trainer.resources.requests if trainer.resources else None
+    return {*(requests or ()), *trainer.limits}
 
 
 def _list_lost_variables(common: TrainerFields, own: TrainerFields, *, at_site: bool) -> list[str]:

@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Sequence
 
 from fedoperator.api.round import FederatedRound
+from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.client import training_reader
 from fedoperator.rounds.observed import Failure
@@ -37,6 +38,12 @@ def format_failure_logs(
     tasks = [task for record in records for _, task in record.status.tasks()]
     tasks += [one for record in records if (one := record.status.aggregation) is not None]
     here = (task for task in tasks if training.spec.site_for(task.name) is None)
-    if not any(task.failures or task.failure not in ("", Failure.FREE) for task in here):
+    if not any(_has_failed(task) for task in here):
         return ""
     return f"fedtrain logs {shlex.quote(name)}{flags} --failed"
+
+
+def _has_failed(task: TaskStatus) -> bool:
+    """Lateness sets the class of a failure too, but records no `last_failure`."""
+    is_at_fault = task.failure not in ("", Failure.FREE)
+    return task.failures > 0 or (is_at_fault and bool(task.last_failure))

@@ -252,7 +252,7 @@ def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> 
 
 
 def list_spec_warnings(spec: TrainingSpec) -> list[str]:
-    """The warnings that both `validate` and `apply` print."""
+    """The warnings that `validate`, `plan` and `apply` print."""
     warnings = [
         template_warning.find_warning(spec),
         strategy_warning.find_warning(spec),

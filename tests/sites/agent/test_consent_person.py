@@ -25,6 +25,7 @@ from fedoperator.sites.agent.runner import workloads
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.processes import ProcessRunner
 from fedoperator.sites.agent.runner.resident import ResidentRunner
+from fedoperator.sites.agent.unsent.origins import Worker
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.audit import decisions, formats
 from fedoperator.sites.records.consent import earlier, prompt, specs, yaml_file
@@ -104,7 +105,8 @@ def test_the_recipe_reads_the_owners_answer_and_no_other(run, person, read, offe
     assert read_as_recipe(run(offer, SiteSettings(person=person))) == read
 
 
-def test_a_resident_recipe_reads_the_owners_answer(consents, monkeypatch, tmp_path: Path) -> None:
+@pytest.fixture
+def resident(consents, monkeypatch, tmp_path: Path):
     answers(monkeypatch, "y\n")
     assert consent(consents, "--person=mrn") == 0
     offer, folder, commands = replace(a_recipe(*VISITS), resident=True), RunDir(tmp_path), []
@@ -119,7 +121,17 @@ def test_a_resident_recipe_reads_the_owners_answer(consents, monkeypatch, tmp_pa
     host, hub = ProcessRunner(machine, executor), LocalHub(lambda: None)
     with contextlib.closing(ResidentRunner(host, folder, hub, 60, print)) as runner:
         runner.start(offer, consents.read(NAME))
-    command = commands[0]
+        yield runner, offer, commands[0]
+
+
+def test_a_discard_does_not_blame_an_unchanged_consent(resident, capsys) -> None:
+    runner, offer, _ = resident
+    runner.drain(Worker.from_offer(offer))
+    assert capsys.readouterr().out.endswith("its unsent work is being discarded\n")
+
+
+def test_a_resident_recipe_reads_the_owners_answer(resident) -> None:
+    _, _, command = resident
     assert HUB_ENV in command.environment, "it is resident"
     assert read_as_recipe(command.arguments) == ("mrn", False)
 

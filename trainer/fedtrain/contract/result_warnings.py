@@ -38,8 +38,8 @@ SCRIPT_WARNINGS = {
     SCHEDULE_RESTARTS: (
         "the learning rate schedule restarts in every round, after a single step or while still "
         "warming up; create it inside the loop as `LambdaLR(optimizer, lambda step: "
-        "scale(step + (rnd.number - 1) * steps_per_round))`, or use `hf.train_across_rounds` for a "
-        "Transformers Trainer"
+        "0.99 ** (step + (rnd.number - 1) * n))`, with your own formula, where n is how often a "
+        "round calls `scheduler.step()`, or use `hf.train_across_rounds` for a Transformers Trainer"
     ),
     SPLIT_CHANGES: (
         "random_split gives other parts than in an earlier task, so test records get trained on; "

@@ -92,15 +92,11 @@ def has_several_fields(templates: Mapping[str, str]) -> bool:
 
 
 def find_revealed_answer(
-    templates: Mapping[str, str],
-    columns: Mapping[str, str],
-    answer_role: str,
-    *,
-    nested: bool = True,
+    templates: Mapping[str, str], columns: Mapping[str, str], answer_role: str
 ) -> str | None:
     """The placeholder from which a model could copy its whole `label` or `completion`, if any.
 
-    With `nested`, `{note}` reveals `note.label`, although a table may have both as columns.
+    Only equal names count, because a table may have both `q` and `q.1` as columns.
     """
     input_role = "text" if answer_role == "label" else "prompt"
     if input_role not in templates:
@@ -110,9 +106,7 @@ def find_revealed_answer(
         answers = TextTemplate.parse(templates[answer_role]).placeholders
         return answers[0] if set(map(_fold, answers)) <= set(map(_fold, shown)) else None
     answer = _fold(columns.get(answer_role, answer_role))  # By default, a role names its column.
-    if not nested:
-        return next((name for name in shown if _fold(name) == answer), None)
-    return next((name for name in shown if f"{answer}.".startswith(f"{_fold(name)}.")), None)
+    return next((name for name in shown if _fold(name) == answer), None)
 
 
 def _fold(name: str) -> str:

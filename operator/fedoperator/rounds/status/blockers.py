@@ -273,6 +273,8 @@ def describe_missed_quorum(training: Training, status: RoundStatus) -> str:
     remedy = "fix these failures"
     if all(extra_time.has_overrun(task) for task in lost):
         remedy = "raise spec.quorum.deadline"
+        if extra_time.will_extend(training.spec, status):
+            remedy = f"the next attempt gets up to twice the time; {remedy} if it is always slow"
     elif training.spec.quorum.minimum > 1:
         remedy += ", or lower spec.quorum.minimum"
         if training.spec.key_holders:  # or else every participant refuses its task

@@ -12,6 +12,7 @@ from fedoperator.rounds.scores import evaluation
 from fedtrain.contract import SCRIPT_WARNINGS
 
 _MAX_NAMES = 5
+_SEE_LOG = "the task's log may have more warnings"
 
 
 def detect(rnd: FederatedRound) -> dict[str, str]:
@@ -28,7 +29,7 @@ def detect(rnd: FederatedRound) -> dict[str, str]:
     for reason, text in SCRIPT_WARNINGS.items():
         if reason in names:
             where = join_first(sorted(names[reason]), _MAX_NAMES)
-            messages[reason] = f"round {rnd.spec.round}, at {where}: {text}"
+            messages[reason] = f"round {rnd.spec.round}, at {where}: {text}; {_SEE_LOG}"
     return messages
 
 

@@ -140,7 +140,7 @@ def _read_templates(options: argparse.Namespace, columns: dict[str, str]) -> dic
     except ValueError as error:
         raise UsageError(f"--template: {error}") from None
     input_role, answer_role = ("text", "label") if "text" in templates else ("prompt", "completion")
-    revealed = find_revealed_answer(templates, columns, answer_role, nested=False)
+    revealed = find_revealed_answer(templates, columns, answer_role)
     if revealed and not options.plain_text:
         remedy = f"remove {{{revealed}}} from the {input_role}"
         raise UsageError(f"--template: the model would be given the answer; {remedy}")

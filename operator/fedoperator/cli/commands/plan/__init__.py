@@ -2,6 +2,7 @@
 
 import argparse
 import dataclasses
+import sys
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from pathlib import Path
@@ -27,6 +28,7 @@ from fedoperator.cli.commands.plan import (
 )
 from fedoperator.cli.commands.plan.capacity import format_amount
 from fedoperator.client import cluster_fields, manifest
+from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_bytes, pluralize
 from fedoperator.forecast import estimate, round_time, site_costs, transfers
@@ -264,6 +266,9 @@ def run(options: argparse.Namespace) -> int:
             pinned = admission.pin_defaults(training, defaults)
             missing += [problem.message for problem in admission.find_problems(pinned, defaults)]
         remarks += [*seen.remarks, *disks.list_unchecked(training, seen.layout)]
+    for warning in manifest.list_spec_warnings(spec):
+        if warning != unused:  # programs expect that one among the remarks
+            print(escape.line(f"{options.file}: {warning}"), file=sys.stderr)
     if options.output == "json":
         sections = {
             "privacy": private,

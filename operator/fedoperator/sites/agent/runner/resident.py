@@ -229,7 +229,7 @@ class ResidentRunner(Runner):
         script = self._scripts.get(resident_name(Role.TRAIN, worker.consent))
         if script is None or script.task.offer.task.uid != worker.uid:
             return self._host.drain(worker)
-        self._end(script, _CONSENT_CHANGED, at_once=True)
+        self._end(script, "its unsent work is being discarded", at_once=True)
         return False
 
     def manage_idle(self, consents: ConsentStore, trainings: Container[str], now: datetime) -> bool:
