@@ -8,7 +8,6 @@
 - `output_status`: the status while spec.output is checked or written.
 - `events`: the Kubernetes events for each change.
 - `round_warnings`: signs that something is wrong in a published round.
-- `script_warnings`: the habits of a script that its tasks have reported.
 - `activity`: how far the running tasks are, which `activity_text` puts into words.
 - `expected_end`: when the round and the training will probably end.
 - `time_accounting`: how long each phase took, and how much GPU time it used.
