@@ -116,17 +116,25 @@ def test_a_lower_quorum_goes_on_without_a_participant_that_has_no_budget() -> No
     assert cluster.run_to_end().training.status.reason == "AllRoundsDone"
 
 
+def test_the_advice_to_lower_the_quorum_names_the_rosters_minimum() -> None:
+    """Participants refuse a quorum below that minimum, which fails the training."""
+    cluster = a_shared_cluster(quorum={"minimum": 4}, retries=0).in_round(1)
+    for name in ("north", "south", "east"):
+        cluster.succeed(cluster.task(name))
+    cluster.fail(cluster.task("west"))
+    assert "not below the roster's minimum" in cluster.settle().training.status.message
+
+
 def test_an_absent_participant_blocks_the_round_and_costs_the_others_no_attempts() -> None:
     cluster = a_shared_cluster(quorum={"minimum": 4, "deadline": "1m"}).in_round(1)
     for name in ("north", "south", "east"):
         cluster.succeed(cluster.task(name))
-    for _ in range(5):
+    for limit in (1, 2, 4, 8):
         cluster.mark_ready(cluster.task("west"))
-        cluster.settle().advance_time(minutes=2)
+        cluster.settle().advance_time(minutes=limit + 1)
         status = cluster.settle().training.status
         assert (status.phase, status.reason) == ("Blocked", "QuorumMissed")
-        # Participants refuse a quorum below their roster's minimum, which fails the training.
-        assert "not below the roster's minimum" in status.message
+        assert "raise spec.quorum.deadline" in status.message
         cluster.advance_time(hours=1)
         cluster.settle()
     assert cluster.run_to_end().training.status.reason == "AllRoundsDone"
