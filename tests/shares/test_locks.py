@@ -47,7 +47,7 @@ def test_a_node_that_has_just_missed_the_ledger_cannot_spend_it_again(ledgers, s
 
 
 def test_a_node_with_version_0_6_is_stopped_only_on_smb(ledgers):
-    """SECURITY.md says so. It also shows that the test above meets an outdated cache on NFS."""
+    """An advisory says so. It also shows that the test above meets an outdated cache on NFS."""
     outcomes = {share: ledgers[share]["0.6.0"] for share in SHARES}
     assert outcomes == {"nfs4": "spent", "nfs3": "spent", "smb": "refused"}
 
