@@ -31,9 +31,9 @@ from fedoperator.local import console
 from fedoperator.report.answers import next_steps
 from fedoperator.report.text import activity, result_text, waiting_text
 from fedoperator.report.text.sites_table import SiteView
-from fedoperator.rounds.participants import quarantine, script_warnings, weight_warning
+from fedoperator.rounds.participants import quarantine, weight_warning
 from fedoperator.rounds.privacy import abandonment, privacy_budget
-from fedoperator.rounds.scores import evaluation_only
+from fedoperator.rounds.scores import evaluation_only, script_warnings
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import outlook, round_warnings
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir

@@ -12,8 +12,9 @@ from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Raw, element
 from fedoperator.report.html.widgets import Tone
 from fedoperator.report.text import activity, result_text
-from fedoperator.rounds.participants import script_warnings, weight_warning
+from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.privacy import readiness
+from fedoperator.rounds.scores import script_warnings
 from fedoperator.rounds.status import conditions, round_warnings
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, has_result

@@ -10,5 +10,4 @@
 - `quarantine`: who is left out after failing in several rounds in a row.
 - `contributions`: whose updates the global model contains, and whose it lacks.
 - `weight_warning`: when a large participant outweighs a small one twice over.
-- `script_warnings`: the habits of a script that its tasks have reported.
 """

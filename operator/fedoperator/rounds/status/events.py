@@ -23,10 +23,10 @@ from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.rounds.jobs import queueing, turns
 from fedoperator.rounds.model import initial_model
 from fedoperator.rounds.observed import UPLOAD_OVERDUE
-from fedoperator.rounds.participants import absence, quarantine, script_warnings, weight_warning
+from fedoperator.rounds.participants import absence, quarantine, weight_warning
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
-from fedoperator.rounds.scores import evaluation, scoring, target, totals
+from fedoperator.rounds.scores import evaluation, scoring, script_warnings, target, totals
 from fedoperator.rounds.status import output_status, round_warnings
 from fedoperator.verdicts import by_label, coverage, direction, result
 from fedtrain.contract import count_alone_rounds
