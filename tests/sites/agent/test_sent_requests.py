@@ -12,6 +12,7 @@ from benchmarks.harness.coordinator import Coordinator, coordinating, until
 from benchmarks.harness.relay import Recorder
 from fedoperator.api.consent import ConsentSpec, MetricsFilter
 from fedoperator.api.consent_settings import SiteSettings
+from fedoperator.common.files import write_atomic
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
 from fedtrain.contract import Role
 from tests.support.sites.agent import SCRIPT, Agent, over, reason
@@ -68,6 +69,14 @@ def read_sent(agent: Agent) -> dict[str, int]:
     return dict(status.get("sent") or {"updates": 0, "bytes": 0})
 
 
+def outdate_status(agent: Agent) -> None:
+    """Give the agent a reason to write the consent's status again."""
+    file = agent.out / "consents/digits.north.yaml"
+    consent = yaml.safe_load(file.read_text())
+    consent["status"]["resident"] = "10m"
+    write_atomic(file, yaml.safe_dump(consent))
+
+
 @pytest.mark.real_python
 @pytest.mark.promise
 def test_an_output_is_counted_before_it_leaves_even_if_the_agent_is_killed(agent: Agent) -> None:
@@ -93,16 +102,26 @@ def test_an_output_is_counted_before_it_leaves_even_if_the_agent_is_killed(agent
 @pytest.mark.promise
 def test_nothing_leaves_until_it_can_be_counted(agent: Agent) -> None:
     obstacle = agent.out / "consents" / ".digits.north.new"
-    (agent.home / "scripts/train.py").write_text(f"{SCRIPT}    os.mkdir({str(obstacle)!r})\n")
+    # While it has the lock, the agent may have a file of that name.
+    script = f"""{SCRIPT}
+    from pathlib import Path
+    from fedtrain.common import locks
+    obstacle = Path({str(obstacle)!r})
+    with locks.hold_lock(obstacle.with_name(".lock")):
+        obstacle.mkdir()
+"""
+    (agent.home / "scripts/train.py").write_text(script)
     offer = agent.coordinator.offer("north", agent.coordinator.model())
     with Recorder(port_of(agent)) as wire:
         agent.url = f"http://127.0.0.1:{wire.port}"
         agent.start("--yes")
         until(lambda: "cannot be recorded" in agent.said, 60)
+        outdate_status(agent)
+        until(lambda: "cannot update the consent" in agent.said, 60)
         assert b"/output" not in wire.recorded
-        assert agent.said.count("cannot update the consent") == 1
         obstacle.rmdir()
         assert over(agent, offer).state == "Succeeded"
+    assert agent.said.count("cannot update the consent") == 1
     assert read_sent(agent)["updates"] == 1
 
 
