@@ -18,8 +18,9 @@ import yaml
 from benchmarks.harness.coordinator import until
 from fedoperator.cli import main
 from fedoperator.protocol import keys
+from fedoperator.protocol.offers import Offer
 from fedtrain.contract import Role
-from tests.support.sites.agent import Agent, agent, is_over, over, reason
+from tests.support.sites.agent import SCRIPT, Agent, agent, is_over, over, pause_process, reason
 from tests.support.sites.shifted_clock import ahead
 
 __all__ = ["agent"]  # fixtures
@@ -144,6 +145,11 @@ def test_the_first_start_makes_a_key_and_prints_its_site(agent: Agent) -> None:
     until(lambda: "connected to the gateway as north" in agent.said)
 
 
+def wait_until_ready(agent: Agent, offer: Offer) -> None:
+    """Only after this report does a refusal count as a withdrawal."""
+    until(lambda: (progress := agent.coordinator.progress(offer)) and progress.state == "Ready", 30)
+
+
 def consent(agent: Agent, *options: str) -> None:
     """Answer the request for consent with `fedtrain consent`, as the owner of the data."""
     with pytest.MonkeyPatch.context() as patch:
@@ -164,6 +170,7 @@ def test_nothing_runs_before_consent_and_withdrawn_consent_ends_it(agent: Agent)
     assert not list(agent.out.glob("exchange/*"))
     consent(agent)
     until(lambda: agent.processes, 30)
+    wait_until_ready(agent, offer)
     consent(agent, "--refuse")
     until(lambda: reason(agent, offer) == "ConsentWithdrawn", 30)
     until(lambda: not agent.processes, 30)
@@ -193,13 +200,15 @@ def test_withdrawing_consent_during_an_upload_stops_it(agent: Agent) -> None:
     child = agent.out / "children" / offer.id / "child.json"
     gateway = agent.coordinator.process
     assert gateway is not None
-    agent.start("--yes", SLEEP="3")
-    until(lambda: (progress := agent.coordinator.progress(offer)) and progress.state == "Ready", 30)
-    gateway.send_signal(signal.SIGSTOP)
-    until(lambda: "Succeeded" in child.read_text(), 30)
-    consent(agent, "--refuse")
-    until(lambda: not child.exists())
-    gateway.send_signal(signal.SIGCONT)
+    script = SCRIPT.replace("time.sleep(", "while not os.path.exists('../go'): time.sleep(")
+    (agent.home / "scripts/train.py").write_text(script)
+    agent.start("--yes", SLEEP="0.05")
+    wait_until_ready(agent, offer)
+    with pause_process(gateway):
+        (agent.home / "go").touch()
+        until(lambda: "Succeeded" in child.read_text(), 30)
+        consent(agent, "--refuse")
+        until(lambda: not child.exists())
     until(lambda: "ConsentWithdrawn" in (agent.coordinator.home(offer) / "state.json").read_text())
     assert not list(agent.coordinator.root.glob("updates/north/*/1"))
 

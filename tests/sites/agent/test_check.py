@@ -48,9 +48,11 @@ NEVER_ENDS = SCRIPT.replace(
 
 
 def write_script(agent, text):
-    (agent.home / "scripts" / "train.py").write_text(text)
+    before = read_consent(agent).status.asked
+    staged = agent.home / "train.py"
+    staged.write_text(text)
+    staged.replace(agent.home / "scripts" / "train.py")
     if agent.started:  # the owner confirms the digest that the agent has recorded
-        before = read_consent(agent).status.asked
         until(lambda: read_consent(agent).status.asked != before, 30)
 
 
@@ -69,7 +71,8 @@ def start_check(agent) -> subprocess.Popen[bytes]:
     with answer.open() as stdin:
         process = subprocess.Popen(command, stdin=stdin, env={**os.environ, "PYTHONPATH": PATHS})
     agent.started.insert(0, process)
-    until(lambda: any(path.is_file() for path in agent.out.glob("exchange/**/cache")), 60)
+    # `glob` would fail if the agent moved its download in the middle of the search.
+    until(lambda: any("cache" in names for _, _, names in os.walk(agent.out / "exchange")), 60)
     return process
 
 

@@ -18,7 +18,7 @@ from fedtrain import contract
 from fedtrain.contract.spending import PrivateTraining, add_spending
 from fedtrain.privacy import ledger
 from tests.support.rounds.simulator import a_training
-from tests.support.sites.agent import Agent, agent
+from tests.support.sites.agent import Agent, agent, pause_process
 from tests.support.sites.audit_logs import read_entries
 from tests.support.sites.checks import NAME, read_consent
 from tests.support.sites.privacy_limits import privacy
@@ -140,8 +140,9 @@ def test_every_question_is_answered_from_one_count_and_no_step_runs(study, capsy
     assert not read_entries(study.agent.out, "result")
     answers = [entry["ready"] for entry in read_entries(study.agent.out, "readiness")]
     assert answers[:2] == [True, False]
-    for file in study.agent.coordinator.out.rglob("*.*"):
-        assert not file.is_file() or b"BudgetUnusable" not in file.read_bytes(), file
+    with pause_process(study.agent.coordinator.process):
+        for file in study.agent.coordinator.out.rglob("*.*"):
+            assert not file.is_file() or b"BudgetUnusable" not in file.read_bytes(), file
 
 
 @pytest.mark.release

@@ -42,7 +42,7 @@ from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE, RECIPE_FILE, ModelR
 from fedtrain.privacy import ledger
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites import owner_page
-from tests.support.sites.agent import Agent, agent, over
+from tests.support.sites.agent import Agent, agent, over, pause_process
 from tests.support.sites.patched_models import PatchedModels
 from tests.support.sites.typo import Typo
 from tests.support.tiers import for_release
@@ -284,9 +284,11 @@ def test_only_the_owner_learns_from_how_many_records_a_sample_was_drawn(
     assert f"`fedtrain site passages --out {agent.out}`" in agent.said
     assert main.main(["export", str(agent.out), str(tmp_path / "shared")]) == 0
     folders = (coordinator.out, agent.out / final_models.FOLDER, tmp_path / "shared")
-    files = [path for folder in folders for path in folder.rglob("*") if path.is_file()]
+    with pause_process(coordinator.process):
+        files = [path for folder in folders for path in folder.rglob("*") if path.is_file()]
+        contents = [path.read_bytes() for path in files]
     for trace, has_left in (("memorization_auc", True), (f"{total}", False), (f"{total:,}", False)):
-        assert any(trace.encode() in path.read_bytes() for path in files) == has_left
+        assert any(trace.encode() in content for content in contents) == has_left
     # These are the names to which owners have consented since 0.6.0.
     receipt = json.loads((coordinator.root / offer.task.output / "receipt.json").read_text())
     names = {name.removeprefix("memorization_") for name in receipt["metrics"]}

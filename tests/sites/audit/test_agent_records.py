@@ -85,13 +85,13 @@ def test_nothing_starts_or_leaves_while_the_log_cannot_be_written(agent: Agent) 
         file.rmdir()
         until(lambda: agent.processes, 60)
         file.rename(aside)
-        file.mkdir()
+        # Unlike a folder, a link is replaced in one step, so no retry can begin a new log.
+        file.symlink_to(agent.home)
         go.touch()
         until(lambda: reason(agent, offer) == "UploadFailing", 60)
         assert "cannot upload: the audit log" in agent.said
         assert not UPLOAD.search(wire.recorded)
-        file.rmdir()
-        aside.rename(file)
+        aside.replace(file)
         assert over(agent, offer).state == "Succeeded"
     assert b"audit" not in wire.recorded
     assert read_events(agent.out) == ["consent given", "task", "result"]

@@ -19,6 +19,7 @@ import pytest
 from aiohttp import web
 
 from benchmarks.harness.coordinator import PATHS, Coordinator, until
+from fedoperator.common.files import write_atomic
 from fedoperator.protocol import keys
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.runtime.signals import Signals
@@ -178,7 +179,7 @@ def test_an_offer_of_another_version_fails(coordinator: Coordinator, north: str)
     path = coordinator.home(offer) / "offer.json"
     document = json.loads(path.read_text())
     document["offer"]["version"] = 99
-    path.write_text(json.dumps(document))
+    write_atomic(path, json.dumps(document))
     until(lambda: coordinator.progress(offer) is not None)
     progress = coordinator.progress(offer)
     assert progress is not None

@@ -1,13 +1,13 @@
 """Runs `fedtrain site run` in a subprocess, connected to a test gateway."""
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -16,6 +16,7 @@ import pytest
 from benchmarks.harness.coordinator import PATHS, Coordinator, until
 from fedoperator.protocol.offers import Offer, Progress
 from fedoperator.runtime import processes
+from fedtrain.common import locks
 
 HURRIED = ("-P", str(Path(__file__).with_name("hurried_agent.py")))
 """Python's arguments to run the module after them with short intervals between records."""
@@ -61,6 +62,17 @@ for for_owner in (False, True):
     Path(os.environ["FEDTRAIN_PROGRESS"], name).write_text(json.dumps(record))
 time.sleep(600)
 '''
+
+
+@contextmanager
+def pause_process(process: subprocess.Popen[bytes]) -> Iterator[None]:
+    """Freeze a process that is not forked, so that it changes no file."""
+    process.send_signal(signal.SIGSTOP)
+    try:
+        until(lambda: os.waitpid(process.pid, os.WUNTRACED | os.WNOHANG)[0])
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
 
 
 @dataclass
@@ -118,14 +130,11 @@ class Agent:
 
     @contextmanager
     def pause(self) -> Iterator[None]:
-        """Freeze the agent that was started last, so that it changes no file."""
-        process = self.started[-1]
-        process.send_signal(signal.SIGSTOP)
-        try:
-            until(lambda: os.waitpid(process.pid, os.WUNTRACED | os.WNOHANG)[0])
+        """Freeze the agent that was started last, but not with the lock that an answer needs."""
+        with ExitStack() as stack:
+            with locks.hold_lock(self.out / "consents/.lock"):
+                stack.enter_context(pause_process(self.started[-1]))
             yield
-        finally:
-            process.send_signal(signal.SIGCONT)
 
     @property
     def processes(self) -> list[int]:
@@ -153,8 +162,10 @@ def agent(
     assert coordinator.process is not None
     # Continue the gateway if the test has paused it.
     coordinator.process.send_signal(signal.SIGCONT)
+    # The gateway may still be storing a last report, so deleting a folder could fail.
+    withdrawn = Path(tempfile.mkdtemp(dir=tmp_path))
     for offered in (coordinator.out / "children").iterdir():
-        shutil.rmtree(offered)
+        offered.rename(withdrawn / offered.name)
 
 
 def is_over(agent: Agent, offer: Offer) -> bool:
