@@ -43,6 +43,9 @@ async def test_one_leads_and_the_other_stands_by_until_the_lease_is_released(har
     now = 0.0  # Only the test moves this clock, so a slow server cannot let the lease expire.
     monkeypatch.setattr(leader_election, "time", SimpleNamespace(monotonic=lambda: now))
     monkeypatch.setattr(leader_election, "RETRY_PERIOD", 0.05)
+    # The release has one try, which may take half of this deadline in real time.
+    monkeypatch.setattr(leader_election, "RENEW_DEADLINE", 100.0)
+    monkeypatch.setattr(leader_election, "LEASE_DURATION", 150)
     first, second = a_candidate(harness, "first"), a_candidate(harness, "second")
     await first.acquire()
     assert first.is_leader

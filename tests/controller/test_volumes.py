@@ -53,6 +53,17 @@ class Cluster(ControllerHarness):
         node["spec"]["taints"] = [{"key": GPU, "effect": "NoSchedule"}] if gpus else []
         await self.api.request("PUT", f"/api/v1/nodes/{meta['name']}", node)
 
+    async def wait_for_scheduler(self, node):
+        """Wait, without reconciling, until the scheduler uses a new node. It watches nodes and pods
+        separately, so it could otherwise hear of a later pod first."""
+        spec = {"nodeSelector": {"pool": node}, "containers": [{"name": "probe", "image": "probe"}]}
+        pod = {"metadata": {"name": "probe"}, "spec": spec}
+        await self.api.request("POST", self.path("pods"), pod)
+        async with asyncio.timeout(60):
+            while "nodeName" not in pod["spec"]:
+                await asyncio.sleep(0.1)
+                pod = await self.api.request("GET", self.path("pods", "probe"))
+
     async def until(self, find):
         """Reconcile, as if every Job were overdue, until `find` returns something."""
         deadline = time.monotonic() + 60
@@ -375,6 +386,7 @@ async def test_a_retry_moves_to_a_sound_node_and_still_runs_if_there_is_no_other
     assert await fail(1) == {"broken"}
     assert await fail(2, is_rejected=True) == {"broken"}
     await cluster.add_node("sound", cpu=2)
+    await cluster.wait_for_scheduler("sound")
     cluster.restart()
     assert await fail(3) == {"sound"}
     for reason in ("ScriptFailed", "PodRejected"):

@@ -2,6 +2,7 @@
 
 import re
 import signal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,10 +26,21 @@ def test_killed_again_and_again_it_ends_with_the_same_bytes(
     assert all(p["attempt"] == 1 for r in federation.records for p in r["status"]["participants"])
 
 
+def hold_round(federation: Any) -> Path:
+    """Keep the script in its round until the returned file is deleted."""
+    script = federation.folder / "train.py"
+    wait = "while os.path.exists('hold'): time.sleep(0.05)"
+    script.write_text(script.read_text().replace("time.sleep(args.sleep)", wait))
+    hold = federation.folder / "hold"
+    hold.touch()
+    return hold
+
+
 def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_failure(
     federation: Any,
 ) -> None:
-    federation.of({"a": ["--sleep", "2"]}, rounds=1, retries=0)
+    federation.of({"a": []}, rounds=1, retries=0)
+    hold = hold_round(federation)
     log = federation.out / "logs" / "linear-train-1-a-1.log"
     for stops, number in enumerate((signal.SIGINT, signal.SIGTERM), start=1):
         process = federation.start()
@@ -41,18 +53,28 @@ def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_fail
         assert "rerun the same command" in err
         assert "the round of a was not saved" in err, "the script does not call rnd.resume"
         assert federation.processes == []
+    hold.unlink()
     assert federation.run().returncode == 0
     assert [p["state"] for p in federation.records[1]["status"]["participants"]] == ["Accepted"]
 
 
 def test_a_run_that_is_resumed_years_later_misses_no_deadline(federation: Any) -> None:
-    federation.of({"a": ["--sleep", "2"]}, rounds=1, quorum={"deadline": "1h", "onMiss": "Fail"})
+    federation.of({"a": []}, rounds=1, quorum={"deadline": "1h", "onMiss": "Fail"})
+    hold = hold_round(federation)
     log = federation.out / "logs" / "linear-train-1-a-1.log"
-    federation.kill_after(lambda: log.exists() and "says" in log.read_text())
-    assert federation.records[1]["status"]["participants"][0]["state"] == "Running"
+
+    def is_running() -> bool:
+        return federation.records[1]["status"]["participants"][0]["state"] == "Running"
+
+    federation.kill_after(lambda: log.exists() and "says" in log.read_text() and is_running())
+    assert is_running()
     for file in (*federation.out.glob("rounds/*.yaml"), *federation.out.glob("pauses.json")):
         file.write_text(re.sub(r"20\d\d(?=-\d\d-\d\dT)", "2020", file.read_text()))
-    assert federation.run().returncode == 0
+    resumed = federation.start()
+    federation.wait_for(lambda: log.read_text().count("says") == 2 or resumed.poll() is not None)
+    hold.unlink()
+    resumed.communicate(timeout=120)
+    assert resumed.returncode == 0
 
 
 @pytest.mark.release
