@@ -92,6 +92,19 @@ def test_a_training_whose_only_node_is_broken_ends_once_the_named_node_is_repair
     assert_complete(world.run().cluster)
 
 
+def test_participants_share_the_only_sound_node_once_the_user_follows_the_advice():
+    world = TimedWorld(a_readme_cluster(rounds=2), nodes=2, is_broken=True).run(hours=1)
+    status = world.cluster.training.status
+    assert status.round == 1
+    assert status.failed_nodes == [BROKEN_NODE]
+    assert "kubectl cordon" in world.messages["QuorumMissed"]
+    world.is_cordoned = True
+    cluster = world.run().cluster
+    assert cluster.training.status.phase == "Succeeded"
+    for number in (1, 2):
+        assert [cluster.participant(name, number).state for name in NAMES[:2]] == ["Accepted"] * 2
+
+
 def test_an_evaluation_that_is_retried_after_a_slow_round_is_not_late():
     cluster = a_readme_cluster(rounds=2).in_round(2)
     cluster.fail(cluster.task("north", Role.EVALUATE))

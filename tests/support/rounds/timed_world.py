@@ -40,6 +40,7 @@ class TimedWorld:
         nodes: How many there are.
         shortage: The reason of a Job without a node.
         is_broken: Whether every script crashes on the first node, which the scheduler favors.
+        is_cordoned: Whether the first node gets no new pods.
         lingers: Whether scripts keep running after their loop, until their Job is deleted.
     """
 
@@ -48,6 +49,7 @@ class TimedWorld:
     nodes: int = 8
     shortage: str = "Unschedulable"
     is_broken: bool = False
+    is_cordoned: bool = False
     lingers: bool = False
     stopped: list[AttemptKey] = field(default_factory=list)
     """The attempts that the operator stopped while they ran."""
@@ -141,7 +143,9 @@ class TimedWorld:
         for key in jobs:
             if key in self._placed:
                 continue
-            nodes = (f"gpu-{number}" for number in range(self.nodes))
+            nodes = [f"gpu-{number}" for number in range(self.nodes)]
+            if self.is_cordoned:
+                nodes.remove(BROKEN_NODE)
             if free := [node for node in nodes if node not in self._placed.values()]:
                 avoided = cluster.workloads[key].avoided_nodes
                 self._placed[key] = min(free, key=avoided.count)

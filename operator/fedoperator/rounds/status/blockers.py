@@ -271,6 +271,8 @@ def describe_missed_quorum(training: Training, status: RoundStatus) -> str:
     shown = zip(lost, CAUSE_LIMITS, strict=False)
     causes = "; ".join(f"{p.name}: {p.reason}: {p.message[:limit]}" for p, limit in shown)
     remedy = "fix these failures"
+    if training.status.failed_nodes:  # A retry returns to such a node if no other is free.
+        remedy += " (if their node is broken, use kubectl cordon)"
     if all(extra_time.has_overrun(task) for task in lost):
         remedy = "raise spec.quorum.deadline"
         if extra_time.will_extend(training.spec, status):
